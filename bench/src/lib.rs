@@ -47,9 +47,7 @@ use workload::kv::{self, Load};
 pub fn main() -> ExitCode {
     let result = cli::parse(std::env::args_os()).and_then(|subcommand| {
         subcommand.volume().map(volume::isolate).transpose()?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(run_until_stopped(subcommand))
     });
     match result.map_err(anyhow::Error::downcast::<clap::Error>) {
@@ -77,11 +75,7 @@ async fn run_until_stopped(subcommand: Subcommand) -> anyhow::Result<()> {
 
 async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
     match subcommand {
-        Subcommand::Build {
-            directory,
-            falls_back,
-            is_static,
-        } => {
+        Subcommand::Build { directory, falls_back, is_static } => {
             let server = pgo::build(&directory, falls_back, is_static).await?;
             println!("{}", server.display());
             Ok(())
@@ -92,21 +86,13 @@ async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
             }
             everything::measure(&plan, time).await
         }
-        Subcommand::Load {
-            endpoints,
-            connections,
-            load,
-        } => run_load(&endpoints, connections, &load).await,
+        Subcommand::Load { endpoints, connections, load } => run_load(&endpoints, connections, &load).await,
         Subcommand::Compare(plan) => compare::compare(&plan).await?.all_measured(),
         Subcommand::CompareSimultaneously(plan) => compare::simultaneous::compare(&plan).await,
         Subcommand::Growth(plan) => growth::compare(&plan).await.map(drop),
-        Subcommand::Sweep {
-            servers,
-            rates,
-            seconds,
-            runs,
-            directory,
-        } => sweep::compare(&servers, &rates, seconds, runs, &directory).await,
+        Subcommand::Sweep { servers, rates, seconds, runs, directory } => {
+            sweep::compare(&servers, &rates, seconds, runs, &directory).await
+        }
         Subcommand::Kubernetes(plan) => kubernetes::run(&plan).await,
         Subcommand::History(plan) => history::run(&plan).await,
         Subcommand::Soak(plan) => soak::run(&plan).await,
@@ -114,11 +100,7 @@ async fn run(subcommand: Subcommand) -> anyhow::Result<()> {
         Subcommand::Waits(plan) => waits::run(&plan).await,
         Subcommand::Large(plan) => large::run(&plan).await,
         Subcommand::NullServer { port, asked } => null_server::serve(port, asked).await,
-        Subcommand::ServeVolume {
-            spec,
-            bytes,
-            mount_point,
-        } => volume::serve(spec, bytes, &mount_point),
+        Subcommand::ServeVolume { spec, bytes, mount_point } => volume::serve(spec, bytes, &mount_point),
     }
 }
 
@@ -128,9 +110,7 @@ async fn run_load(endpoints: &[String], connections: usize, load: &Load) -> anyh
     let summary = kv::run(&channels, load).await?;
     println!("{summary}");
     let slowest = summary.slowest(3).into_iter();
-    let slowest: Vec<String> = slowest
-        .map(|(due, took)| format!("{took:.0?} after {due:.1?}"))
-        .collect();
+    let slowest: Vec<String> = slowest.map(|(due, took)| format!("{took:.0?} after {due:.1?}")).collect();
     println!("the slowest requests took {}", slowest.join(", "));
     if let Some(p99) = latency::median(summary.quantile_by_second(0.99)) {
         println!("the middle second had a p99 of {p99:.3?}");

@@ -33,9 +33,7 @@ pub async fn serve(port: u16, asked: Option<u16>) -> anyhow::Result<()> {
         connections.spawn(async move {
             let answer = service_fn(move |request| respond(request, asked.clone()));
             // The client's business if it breaks off.
-            let _ = Builder::new(TokioExecutor::new())
-                .serve_connection(TokioIo::new(stream), answer)
-                .await;
+            let _ = Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), answer).await;
         });
     }
 }
@@ -64,8 +62,6 @@ pub fn empty_reply() -> Response<BoxBody<Bytes, Infallible>> {
     // Not compressed, of no length.
     let body = Full::new(Bytes::from_static(&[0; 5])).with_trailers(trailers);
     let mut response = Response::new(body.boxed());
-    response
-        .headers_mut()
-        .insert("content-type", HeaderValue::from_static("application/grpc"));
+    response.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
     response
 }

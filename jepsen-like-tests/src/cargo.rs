@@ -13,10 +13,7 @@ pub fn command() -> Command {
     let mut command = Command::new(cargo);
     for (name, _) in std::env::vars_os() {
         let of_this_package = ["CARGO_PKG_", "CARGO_MANIFEST_"];
-        if of_this_package
-            .iter()
-            .any(|start| name.to_string_lossy().starts_with(start))
-        {
+        if of_this_package.iter().any(|start| name.to_string_lossy().starts_with(start)) {
             command.env_remove(name);
         }
     }
@@ -33,10 +30,7 @@ pub fn command() -> Command {
 pub fn server_binary() -> Result<PathBuf> {
     // TARGET/optimized/build/PACKAGE/HASH/out/process-HASH
     let here = std::env::current_exe()?;
-    let directory = here
-        .ancestors()
-        .nth(5)
-        .context("a test binary is five levels down")?;
+    let directory = here.ancestors().nth(5).context("a test binary is five levels down")?;
     match std::env::var_os("KELSON_BIN") {
         Some(binary) if binary.is_empty() => {}
         Some(binary) => return Ok(binary.into()),

@@ -265,17 +265,13 @@ impl History {
                         call: call.at,
                         ret: u64::MAX,
                         request: call.request.clone(),
-                        outcome: Outcome::Unknown {
-                            code: -1,
-                            text: "never returned".into(),
-                        },
+                        outcome: Outcome::Unknown { code: -1, text: "never returned".into() },
                     });
                 }
                 Record::Return(done) => {
                     let at = place.get_mut(&done.id).expect("a return follows its call");
-                    let operation = operations
-                        .get_mut(std::mem::replace(at, usize::MAX))
-                        .expect("a call returns once");
+                    let operation =
+                        operations.get_mut(std::mem::replace(at, usize::MAX)).expect("a call returns once");
                     let unknown = matches!(done.outcome, Outcome::Unknown { .. });
                     operation.ret = if unknown { u64::MAX } else { done.at };
                     operation.outcome = done.outcome.clone();
@@ -322,9 +318,7 @@ impl Writer {
     /// Opens a file for appending, creating it if needed.
     pub fn append(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
-        Ok(Self {
-            file: BufWriter::new(file),
-        })
+        Ok(Self { file: BufWriter::new(file) })
     }
 
     /// Adds a record. It is on disk for sure only after [`Writer::flush`].

@@ -70,14 +70,10 @@ impl Rejected {
             Self::LeaseProvided => (INVALID_ARGUMENT, "etcdserver: lease is provided"),
             Self::TooManyOps => (INVALID_ARGUMENT, "etcdserver: too many operations in txn request"),
             Self::DuplicateKey => (INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"),
-            Self::Compacted => (
-                OUT_OF_RANGE,
-                "etcdserver: mvcc: required revision has been compacted",
-            ),
-            Self::FutureRevision => (
-                OUT_OF_RANGE,
-                "etcdserver: mvcc: required revision is a future revision",
-            ),
+            Self::Compacted => (OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"),
+            Self::FutureRevision => {
+                (OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
+            }
             Self::LeaseNotFound => (NOT_FOUND, "etcdserver: requested lease not found"),
             Self::LeaseExists => (FAILED_PRECONDITION, "etcdserver: lease already exists"),
             Self::LeaseTtlTooLarge => (OUT_OF_RANGE, "etcdserver: too large lease TTL"),
@@ -162,10 +158,7 @@ pub fn in_range(start: &Blob, end: &Blob, key: &Blob) -> bool {
 }
 
 fn header(revision: i64) -> Header {
-    Header {
-        revision,
-        ..Header::default()
-    }
+    Header { revision, ..Header::default() }
 }
 
 impl Model {
@@ -195,9 +188,7 @@ impl Model {
             Request::LeaseTimeToLive(lease) => {
                 Response::LeaseTimeToLive(self.time_to_live(lease.id, lease.keys))
             }
-            Request::Admin(_) => Response::Admin(HeaderResponse {
-                header: header(start),
-            }),
+            Request::Admin(_) => Response::Admin(HeaderResponse { header: header(start) }),
         };
         let changed: BTreeSet<Blob> = std::mem::take(&mut self.changed).into_iter().collect();
         let events = self.events_of(changed.iter(), start);
@@ -215,9 +206,7 @@ impl Model {
 
     /// The pair that a read of `key` at revision `at` sees.
     pub fn pair_at(&self, key: &Blob, at: i64) -> Option<KeyValue> {
-        self.version_at(key, at)
-            .filter(|version| version.version > 0)
-            .map(|version| version.pair(key))
+        self.version_at(key, at).filter(|version| version.version > 0).map(|version| version.pair(key))
     }
 
     /// All pairs of a range as of revision `at`, by key.
@@ -226,9 +215,7 @@ impl Model {
             return self.pair_at(start, at).into_iter().collect();
         }
         let keys = self.keys.range(start.clone()..).map(|(key, _)| key);
-        keys.take_while(|key| in_range(start, end, key))
-            .filter_map(|key| self.pair_at(key, at))
-            .collect()
+        keys.take_while(|key| in_range(start, end, key)).filter_map(|key| self.pair_at(key, at)).collect()
     }
 
     /// All changes after revision `after`, in order, with the pairs before them.
@@ -239,11 +226,7 @@ impl Model {
     fn events_of<'a>(&self, keys: impl Iterator<Item = &'a Blob>, after: i64) -> Vec<Event> {
         let mut events = Vec::new();
         for key in keys {
-            for version in self.keys[key]
-                .iter()
-                .rev()
-                .take_while(|version| version.main > after)
-            {
+            for version in self.keys[key].iter().rev().take_while(|version| version.main > after) {
                 events.push((version.main, version.sub, self.event(key, version)));
             }
         }
@@ -255,21 +238,9 @@ impl Model {
     /// at the preceding revision.
     fn event(&self, key: &Blob, version: &Version) -> Event {
         let created = version.version > 0 && version.create == version.main;
-        let prev_kv = if created {
-            None
-        } else {
-            self.pair_at(key, version.main - 1)
-        };
-        let kind = if version.version == 0 {
-            EventKind::Delete
-        } else {
-            EventKind::Put
-        };
-        Event {
-            kind,
-            kv: version.pair(key),
-            prev_kv,
-        }
+        let prev_kv = if created { None } else { self.pair_at(key, version.main - 1) };
+        let kind = if version.version == 0 { EventKind::Delete } else { EventKind::Put };
+        Event { kind, kv: version.pair(key), prev_kv }
     }
 
     /// Rejects a read at a future or compacted revision. 0 means the newest revision.
@@ -287,18 +258,12 @@ impl Model {
     pub fn range(&self, range: &Range, now: i64) -> RangeResponse {
         let at = if range.revision > 0 { range.revision } else { now };
         let mut kvs = self.pairs_at(&range.key, &range.range_end, at);
-        let mut response = RangeResponse {
-            header: header(now),
-            count: kvs.len() as i64,
-            ..RangeResponse::default()
-        };
+        let mut response =
+            RangeResponse { header: header(now), count: kvs.len() as i64, ..RangeResponse::default() };
         if range.count_only {
             return response;
         }
-        let limit = usize::try_from(range.limit)
-            .ok()
-            .filter(|limit| *limit > 0)
-            .unwrap_or(usize::MAX);
+        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         if range.sort_order == SortOrder::None && !is_filtered(range) {
             kvs.truncate(limit.saturating_add(1));
         }
@@ -334,24 +299,13 @@ impl Model {
         let version = Version {
             main,
             sub,
-            create: if before.is_some() {
-                old.create_revision
-            } else {
-                main
-            },
+            create: if before.is_some() { old.create_revision } else { main },
             version: old.version + 1,
-            value: if put.ignore_value {
-                old.value
-            } else {
-                put.value.clone()
-            },
+            value: if put.ignore_value { old.value } else { put.value.clone() },
             lease: if put.ignore_lease { old.lease } else { put.lease },
         };
         self.write(&put.key, version);
-        PutResponse {
-            header: header(main),
-            prev_kv: before.filter(|_| put.prev_kv),
-        }
+        PutResponse { header: header(main), prev_kv: before.filter(|_| put.prev_kv) }
     }
 
     /// Writes a tombstone at revision `main` for each live key in the range. That revision already has `sub`
@@ -360,11 +314,7 @@ impl Model {
         let pairs = self.pairs_at(&delete.key, &delete.range_end, main);
         self.delete(&pairs, main, sub);
         DeleteRangeResponse {
-            header: header(if pairs.is_empty() && sub == 0 {
-                main - 1
-            } else {
-                main
-            }),
+            header: header(if pairs.is_empty() && sub == 0 { main - 1 } else { main }),
             deleted: pairs.len() as i64,
             prev_kvs: if delete.prev_kv { pairs } else { Vec::new() },
         }
@@ -373,14 +323,7 @@ impl Model {
     fn delete(&mut self, pairs: &[KeyValue], main: i64, sub: usize) {
         for (place, pair) in pairs.iter().enumerate() {
             let sub = sub + place;
-            let tombstone = Version {
-                main,
-                sub,
-                create: 0,
-                version: 0,
-                value: Blob::default(),
-                lease: 0,
-            };
+            let tombstone = Version { main, sub, create: 0, version: 0, value: Blob::default(), lease: 0 };
             self.write(&pair.key, tombstone);
         }
     }
@@ -430,9 +373,7 @@ impl Model {
         txn: &Txn,
         branches: &mut impl Iterator<Item = &'a bool>,
     ) -> Result<(), Rejected> {
-        let succeeded = *branches
-            .next()
-            .expect("one branch was chosen for each transaction reached");
+        let succeeded = *branches.next().expect("one branch was chosen for each transaction reached");
         for op in if succeeded { &txn.success } else { &txn.failure } {
             match op {
                 TxnOp::Range(range) => self.check_revision(range.revision)?,
@@ -451,9 +392,7 @@ impl Model {
         branches: &mut impl Iterator<Item = &'a bool>,
         changes: &mut usize,
     ) -> TxnResponse {
-        let succeeded = *branches
-            .next()
-            .expect("one branch was chosen for each transaction reached");
+        let succeeded = *branches.next().expect("one branch was chosen for each transaction reached");
         let main = self.revision + 1;
         let mut responses = Vec::new();
         for op in if succeeded { &txn.success } else { &txn.failure } {
@@ -475,11 +414,7 @@ impl Model {
                 TxnOp::Txn(nested) => TxnOpResponse::Txn(self.run(nested, branches, changes)),
             });
         }
-        TxnResponse {
-            header: Header::default(),
-            succeeded,
-            responses,
-        }
+        TxnResponse { header: Header::default(), succeeded, responses }
     }
 
     /// Compacts at `at`: keeps the versions that a read at or after `at` can see, and tombstones written at
@@ -498,18 +433,12 @@ impl Model {
             versions.drain(..old - usize::from(keeps_newest));
         }
         self.keys.retain(|_, versions| !versions.is_empty());
-        Ok(HeaderResponse {
-            header: header(self.revision),
-        })
+        Ok(HeaderResponse { header: header(self.revision) })
     }
 
     /// Grants a lease. An `id` of 0 selects the smallest free one.
     fn grant(&mut self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Rejected> {
-        let free = || {
-            (1..)
-                .find(|id| !self.leases.contains_key(id))
-                .expect("there are 2^63 ids")
-        };
+        let free = || (1..).find(|id| !self.leases.contains_key(id)).expect("there are 2^63 ids");
         let id = if id == 0 { free() } else { id };
         if ttl > MAX_LEASE_TTL {
             return Err(Rejected::LeaseTtlTooLarge);
@@ -519,11 +448,7 @@ impl Model {
         }
         let ttl = ttl.max(MIN_LEASE_TTL);
         self.leases.insert(id, ttl);
-        Ok(LeaseGrantResponse {
-            header: header(self.revision),
-            id,
-            ttl,
-        })
+        Ok(LeaseGrantResponse { header: header(self.revision), id, ttl })
     }
 
     /// Live pairs attached to a lease, by key.
@@ -539,19 +464,13 @@ impl Model {
         self.leases.remove(&id).ok_or(Rejected::LeaseNotFound)?;
         let pairs = self.attached(id);
         self.delete(&pairs, self.revision + 1, 0);
-        Ok(HeaderResponse {
-            header: header(self.revision + i64::from(!pairs.is_empty())),
-        })
+        Ok(HeaderResponse { header: header(self.revision + i64::from(!pairs.is_empty())) })
     }
 
     /// Reports the granted TTL as the remaining one, because the model has no clock.
     fn time_to_live(&self, id: i64, keys: bool) -> LeaseTimeToLiveResponse {
         let granted = self.leases.get(&id).copied();
-        let attached = if keys && granted.is_some() {
-            self.attached(id)
-        } else {
-            Vec::new()
-        };
+        let attached = if keys && granted.is_some() { self.attached(id) } else { Vec::new() };
         LeaseTimeToLiveResponse {
             header: header(self.revision),
             id,
@@ -563,22 +482,14 @@ impl Model {
 }
 
 fn is_filtered(range: &Range) -> bool {
-    [
-        range.min_mod_revision,
-        range.max_mod_revision,
-        range.min_create_revision,
-        range.max_create_revision,
-    ] != [0; 4]
+    [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision]
+        != [0; 4]
 }
 
 fn passes_filters(range: &Range, pair: &KeyValue) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(pair.mod_revision, range.min_mod_revision, range.max_mod_revision)
-        && within(
-            pair.create_revision,
-            range.min_create_revision,
-            range.max_create_revision,
-        )
+        && within(pair.create_revision, range.min_create_revision, range.max_create_revision)
 }
 
 /// Sorts `kvs` as `range` requests. etcd leaves the order of ties unspecified; here they stay in key order,

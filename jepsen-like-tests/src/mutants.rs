@@ -52,19 +52,12 @@ impl Checker {
 }
 
 const fn tests(binary: &'static str, tests: &'static str) -> Checker {
-    Checker {
-        binary,
-        tests,
-        settings: &[],
-    }
+    Checker { binary, tests, settings: &[] }
 }
 
 /// Recovery procedures on real members, with the server that was built together with the tests.
 const fn procedures(names: &'static str) -> Checker {
-    Checker {
-        settings: &["KELSON_BIN="],
-        ..tests("jepsen", names)
-    }
+    Checker { settings: &["KELSON_BIN="], ..tests("jepsen", names) }
 }
 
 /// Compares the store with its reference model.
@@ -77,10 +70,8 @@ const LOG_CRASHES: Checker = Checker {
 /// Injects I/O errors into the WAL.
 const LOG_FAILURES: Checker = tests("storage", "a_call_that_fails_stops_the_log");
 /// Corrupts the WAL's files.
-const LOG_CORRUPTION: Checker = Checker {
-    settings: &["KELSON_FLIPS=300"],
-    ..tests("storage", "wal::damage")
-};
+const LOG_CORRUPTION: Checker =
+    Checker { settings: &["KELSON_FLIPS=300"], ..tests("storage", "wal::damage") };
 /// Simulates a power loss at the database's disk operations.
 const TABLES_CRASHES: Checker = tests("storage", "a_crash_leaves_what_one_write_left");
 /// Checks that the Raft log acknowledges nothing before its writer thread has synced it.
@@ -95,62 +86,27 @@ const LEASE: Checker = tests("kelson_member", "lease::");
 const ISOLATED_LEADER: Checker = tests("integration", "a_leader_without_its_followers");
 
 /// Reads from a simulated cluster whose leaders crash.
-const SIMULATION: Checker = Checker {
-    settings: &["KELSON_SIM_READ_SEEDS=16"],
-    ..tests("jepsen", "reads_at_new_leaders")
-};
+const SIMULATION: Checker =
+    Checker { settings: &["KELSON_SIM_READ_SEEDS=16"], ..tests("jepsen", "reads_at_new_leaders") };
 
 /// Adds and removes members of a simulated cluster.
 const MEMBER_CHANGES: Checker = tests("jepsen", "member_changes");
 
 const fn by(name: &'static str, breaks: &'static str, checker: Checker, seconds: u64) -> Mutant {
-    Mutant {
-        name,
-        breaks,
-        hunt: Detector::By(checker, seconds),
-    }
+    Mutant { name, breaks, hunt: Detector::By(checker, seconds) }
 }
 
 const fn not_planted(name: &'static str, breaks: &'static str, why: &'static str) -> Mutant {
-    Mutant {
-        name,
-        breaks,
-        hunt: Detector::NotPlanted(why),
-    }
+    Mutant { name, breaks, hunt: Detector::NotPlanted(why) }
 }
 
 /// All mutants, in the order in which they were added.
 pub const MUTANTS: &[Mutant] = &[
-    by(
-        "ack-before-fsync",
-        "an append is acknowledged before the log is synced",
-        LOG_QUEUE,
-        20,
-    ),
-    by(
-        "vote-before-fsync",
-        "a vote is granted before it is synced",
-        LOG_QUEUE,
-        20,
-    ),
-    by(
-        "ack-by-next-append",
-        "a later append acknowledges an earlier one that is not synced",
-        LOG_QUEUE,
-        20,
-    ),
-    by(
-        "rows-before-position",
-        "the applied position is durable only after the rows",
-        TABLES_CRASHES,
-        60,
-    ),
-    by(
-        "alarm-skips-position",
-        "the entry of an alarm leaves the applied position behind",
-        MODEL,
-        60,
-    ),
+    by("ack-before-fsync", "an append is acknowledged before the log is synced", LOG_QUEUE, 20),
+    by("vote-before-fsync", "a vote is granted before it is synced", LOG_QUEUE, 20),
+    by("ack-by-next-append", "a later append acknowledges an earlier one that is not synced", LOG_QUEUE, 20),
+    by("rows-before-position", "the applied position is durable only after the rows", TABLES_CRASHES, 60),
+    by("alarm-skips-position", "the entry of an alarm leaves the applied position behind", MODEL, 60),
     by(
         "purge-before-fsync",
         "the log is purged above what the database holds durably",
@@ -163,42 +119,17 @@ pub const MUTANTS: &[Mutant] = &[
         LOG_CORRUPTION,
         60,
     ),
-    by(
-        "stale-sectors-accepted",
-        "stale sectors of a recycled segment are accepted",
-        LOG_CRASHES,
-        60,
-    ),
-    by(
-        "no-directory-fsync",
-        "the directory is not synced when a segment is created",
-        LOG_CRASHES,
-        60,
-    ),
+    by("stale-sectors-accepted", "stale sectors of a recycled segment are accepted", LOG_CRASHES, 60),
+    by("no-directory-fsync", "the directory is not synced when a segment is created", LOG_CRASHES, 60),
     by("fsync-retried", "a failed fsync is retried", LOG_FAILURES, 60),
-    by(
-        "vote-lost-on-restart",
-        "the vote is lost on restart",
-        tests("kelson_storage", "wal::tests"),
-        20,
-    ),
-    by(
-        "minority-commits",
-        "half of the members are a quorum",
-        ISOLATED_LEADER,
-        60,
-    ),
+    by("vote-lost-on-restart", "the vote is lost on restart", tests("kelson_storage", "wal::tests"), 20),
+    by("minority-commits", "half of the members are a quorum", ISOLATED_LEADER, 60),
     not_planted(
         "joint-ignores-old-voters",
         "a joint change counts only the new voters",
         "members change one at a time, without joint consensus",
     ),
-    by(
-        "learner-votes-early",
-        "a new member votes before it has caught up",
-        MEMBER_CHANGES,
-        240,
-    ),
+    by("learner-votes-early", "a new member votes before it has caught up", MEMBER_CHANGES, 240),
     by(
         "lost-entries-unnoticed",
         "a wiped member is accepted again under its old id",
@@ -211,163 +142,48 @@ pub const MUTANTS: &[Mutant] = &[
         tests("kelson_raft", "membership::rules::"),
         20,
     ),
-    by(
-        "read-without-quorum",
-        "a read is not confirmed by a quorum",
-        ISOLATED_LEADER,
-        60,
-    ),
-    by(
-        "read-joins-round",
-        "a read joins a round that is already in flight",
-        READ_QUEUE,
-        20,
-    ),
-    by(
-        "read-before-apply",
-        "a read does not wait for apply",
-        READ_QUEUE,
-        20,
-    ),
+    by("read-without-quorum", "a read is not confirmed by a quorum", ISOLATED_LEADER, 60),
+    by("read-joins-round", "a read joins a round that is already in flight", READ_QUEUE, 20),
+    by("read-before-apply", "a read does not wait for apply", READ_QUEUE, 20),
     by(
         "read-before-first-commit",
         "a new leader reads before it has committed an entry of its term",
         SIMULATION,
         240,
     ),
-    by(
-        "txn-reads-unchecked",
-        "reads inside a transaction are not validated",
-        MODEL,
-        60,
-    ),
+    by("txn-reads-unchecked", "reads inside a transaction are not validated", MODEL, 60),
     by(
         "stale-permissions",
         "cached permissions outlive the auth revision",
         tests("kelson_storage", "permission_decisions_match_a_naive_model"),
         60,
     ),
-    by(
-        "rejected-txn-revision",
-        "a transaction with an unknown lease takes a revision",
-        MODEL,
-        60,
-    ),
-    by(
-        "rejected-txn-writes",
-        "a failed transaction keeps its first write",
-        MODEL,
-        60,
-    ),
-    by(
-        "compare-sees-siblings",
-        "compares of a nested transaction see what its siblings wrote",
-        MODEL,
-        60,
-    ),
-    by(
-        "empty-delete-revision",
-        "a delete of nothing takes a revision",
-        MODEL,
-        60,
-    ),
-    by(
-        "compact-tombstone",
-        "compaction drops the tombstone at its revision",
-        MODEL,
-        60,
-    ),
-    by(
-        "compact-live-key",
-        "compaction drops the newest version of a live key",
-        MODEL,
-        60,
-    ),
-    by(
-        "revision-from-keys",
-        "the revision is derived from the newest key at startup",
-        MODEL,
-        60,
-    ),
-    by(
-        "progress-before-events",
-        "progress overtakes queued events",
-        WATCH,
-        60,
-    ),
-    by(
-        "revision-split",
-        "a revision is split over two responses",
-        WATCH,
-        60,
-    ),
-    by(
-        "slow-watcher-skips",
-        "a slow watcher loses its oldest batch",
-        WATCH,
-        60,
-    ),
-    by(
-        "watch-starts-late",
-        "resuming begins one revision late",
-        WATCH,
-        60,
-    ),
-    by(
-        "watch-starts-early",
-        "a watcher of a future revision gets earlier events",
-        WATCH,
-        60,
-    ),
-    by(
-        "snapshot-skips-events",
-        "installing a snapshot makes synced watchers skip events",
-        WATCH,
-        60,
-    ),
+    by("rejected-txn-revision", "a transaction with an unknown lease takes a revision", MODEL, 60),
+    by("rejected-txn-writes", "a failed transaction keeps its first write", MODEL, 60),
+    by("compare-sees-siblings", "compares of a nested transaction see what its siblings wrote", MODEL, 60),
+    by("empty-delete-revision", "a delete of nothing takes a revision", MODEL, 60),
+    by("compact-tombstone", "compaction drops the tombstone at its revision", MODEL, 60),
+    by("compact-live-key", "compaction drops the newest version of a live key", MODEL, 60),
+    by("revision-from-keys", "the revision is derived from the newest key at startup", MODEL, 60),
+    by("progress-before-events", "progress overtakes queued events", WATCH, 60),
+    by("revision-split", "a revision is split over two responses", WATCH, 60),
+    by("slow-watcher-skips", "a slow watcher loses its oldest batch", WATCH, 60),
+    by("watch-starts-late", "resuming begins one revision late", WATCH, 60),
+    by("watch-starts-early", "a watcher of a future revision gets earlier events", WATCH, 60),
+    by("snapshot-skips-events", "installing a snapshot makes synced watchers skip events", WATCH, 60),
     by("wrong-prev-kv", "prev_kv holds the new value", WATCH, 60),
-    by(
-        "lease-on-wall-clock",
-        "leases are counted on the wall clock",
-        LEASE,
-        60,
-    ),
-    by(
-        "stale-leader-expires",
-        "the expiry of a deposed leader is applied",
-        MODEL,
-        60,
-    ),
-    by(
-        "stale-leader-renews",
-        "a stale leader answers keepalives",
-        LEASE,
-        60,
-    ),
-    by(
-        "expiry-not-retried",
-        "a failed expiry is never retried",
-        LEASE,
-        60,
-    ),
-    by(
-        "retry-applied-twice",
-        "a command that is retried is applied twice",
-        MODEL,
-        60,
-    ),
+    by("lease-on-wall-clock", "leases are counted on the wall clock", LEASE, 60),
+    by("stale-leader-expires", "the expiry of a deposed leader is applied", MODEL, 60),
+    by("stale-leader-renews", "a stale leader answers keepalives", LEASE, 60),
+    by("expiry-not-retried", "a failed expiry is never retried", LEASE, 60),
+    by("retry-applied-twice", "a command that is retried is applied twice", MODEL, 60),
     by(
         "timeout-as-failure",
         "a timeout is reported as a definite failure",
         tests("kelson_member", "rpc::errors::"),
         20,
     ),
-    by(
-        "snapshot-without-leases",
-        "a snapshot lacks leases",
-        tests("kelson_storage", "snapshot::tests"),
-        20,
-    ),
+    by("snapshot-without-leases", "a snapshot lacks leases", tests("kelson_storage", "snapshot::tests"), 20),
     by(
         "snapshots-share-file",
         "two snapshot transfers share a file",
@@ -404,12 +220,7 @@ pub const MUTANTS: &[Mutant] = &[
         tests("jepsen", "held_responses"),
         240,
     ),
-    by(
-        "removal-not-reported",
-        "a removed member is never notified",
-        MEMBER_CHANGES,
-        240,
-    ),
+    by("removal-not-reported", "a removed member is never notified", MEMBER_CHANGES, 240),
     by(
         "force-drops-entries",
         "a forced new cluster keeps only what is known to be committed",

@@ -150,15 +150,7 @@ impl Rig {
             found = found.worse(writers.judge(endpoint).await?);
         }
         writers.accept(&endpoints[0]).await?;
-        Ok(Cycle {
-            number,
-            cut,
-            second_cut,
-            acknowledged,
-            unknown,
-            recovery,
-            found,
-        })
+        Ok(Cycle { number, cut, second_cut, acknowledged, unknown, recovery, found })
     }
 
     /// The members of one rack go dark together: first nobody acts any more, then nothing is written any

@@ -28,10 +28,7 @@ fn put_request_has_the_wire_form_of_etcd() {
         0x20, 1, 0x28, 1, 0x30, 1, // the three flags
     ];
     assert_eq!(request.encode_to_vec(), wire);
-    assert_eq!(
-        pb::PutRequest::decode(&wire[..]).expect("golden bytes decode"),
-        request
-    );
+    assert_eq!(pb::PutRequest::decode(&wire[..]).expect("golden bytes decode"), request);
 }
 
 #[test]
@@ -49,10 +46,7 @@ fn compare_keeps_its_range_end_in_field_64() {
         0x82, 0x04, 1, b'b', // field 64, length-delimited
     ];
     assert_eq!(compare.encode_to_vec(), wire);
-    assert_eq!(
-        pb::Compare::decode(&wire[..]).expect("golden bytes decode"),
-        compare
-    );
+    assert_eq!(pb::Compare::decode(&wire[..]).expect("golden bytes decode"), compare);
 }
 
 #[test]
@@ -65,33 +59,16 @@ fn pairs_and_events_in_replies_read_back_as_messages() {
         value: Bytes::from_static(b"v"),
         lease: 7,
     };
-    let event = Event {
-        r#type: EventType::Delete.into(),
-        kv: Some(pair.clone()),
-        prev_kv: None,
-    };
-    let reply = pb::RangeResponse {
-        kvs: vec![pair.encode_to_vec().into()],
-        count: 1,
-        ..Default::default()
-    };
+    let event = Event { r#type: EventType::Delete.into(), kv: Some(pair.clone()), prev_kv: None };
+    let reply = pb::RangeResponse { kvs: vec![pair.encode_to_vec().into()], count: 1, ..Default::default() };
     // kvs is field 2, as if it were declared `repeated KeyValue`.
     assert_eq!(reply.encode_to_vec()[0], 0x12);
-    assert_eq!(
-        KeyValue::decode(reply.kvs[0].clone()).expect("pair decodes"),
-        pair
-    );
+    assert_eq!(KeyValue::decode(reply.kvs[0].clone()).expect("pair decodes"), pair);
 
-    let watch = pb::WatchResponse {
-        events: vec![event.encode_to_vec().into()],
-        ..Default::default()
-    };
+    let watch = pb::WatchResponse { events: vec![event.encode_to_vec().into()], ..Default::default() };
     // events is field 11.
     assert_eq!(watch.encode_to_vec()[0], 0x5a);
-    assert_eq!(
-        Event::decode(watch.events[0].clone()).expect("event decodes"),
-        event
-    );
+    assert_eq!(Event::decode(watch.events[0].clone()).expect("event decodes"), event);
     round_trip(reply);
     round_trip(watch);
 }
@@ -104,31 +81,17 @@ fn nested_txn_round_trips() {
             ..Default::default()
         })),
     };
-    let inner = pb::TxnRequest {
-        success: vec![put("inner")],
-        ..Default::default()
-    };
-    let nested = pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestTxn(inner)),
-    };
-    round_trip(pb::TxnRequest {
-        success: vec![put("outer"), nested],
-        ..Default::default()
-    });
+    let inner = pb::TxnRequest { success: vec![put("inner")], ..Default::default() };
+    let nested = pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(inner)) };
+    round_trip(pb::TxnRequest { success: vec![put("outer"), nested], ..Default::default() });
 }
 
 #[test]
 fn decoded_values_share_the_buffer_they_came_in() {
     let wire = Bytes::from(
-        pb::PutRequest {
-            value: Bytes::from(vec![7; 100]),
-            ..Default::default()
-        }
-        .encode_to_vec(),
+        pb::PutRequest { value: Bytes::from(vec![7; 100]), ..Default::default() }.encode_to_vec(),
     );
-    let value = pb::PutRequest::decode(wire.clone())
-        .expect("own encoding decodes")
-        .value;
+    let value = pb::PutRequest::decode(wire.clone()).expect("own encoding decodes").value;
     assert!(wire.as_ptr_range().contains(&value.as_ptr()));
 }
 

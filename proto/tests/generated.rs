@@ -60,10 +60,7 @@ fn files_in(directory: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
 /// Writes the code of both APIs, and the descriptors of the client API, to `output`.
 fn generate(output: &Path) -> io::Result<()> {
     let client_api = compile("etcd", ETCD, output)?;
-    fs::write(
-        output.join("descriptors.bin"),
-        with_etcd_types(client_api).encode_to_vec(),
-    )?;
+    fs::write(output.join("descriptors.bin"), with_etcd_types(client_api).encode_to_vec())?;
     compile("peer", PEER, output).map(drop)
 }
 

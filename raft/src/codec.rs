@@ -18,9 +18,9 @@ pub(crate) fn payload_bytes(entry: &Entry) -> Bytes {
     match &entry.payload {
         EntryPayload::Blank => Bytes::from_static(&[KIND_BLANK]),
         EntryPayload::Normal(batch) => batch.payload().clone(),
-        EntryPayload::Membership(membership) => [&[KIND_MEMBERSHIP][..], &encode_membership(membership)]
-            .concat()
-            .into(),
+        EntryPayload::Membership(membership) => {
+            [&[KIND_MEMBERSHIP][..], &encode_membership(membership)].concat().into()
+        }
     }
 }
 
@@ -46,11 +46,8 @@ pub(crate) fn decode_membership(bytes: Bytes) -> io::Result<Membership> {
     let undecodable = |error| invalid(format!("cannot decode a membership: {error}"));
     let message = peer::Membership::decode(bytes).map_err(undecodable)?;
     let marked: BTreeSet<u64> = message.wants_vote.into_iter().collect();
-    let configs: Vec<BTreeSet<u64>> = message
-        .configs
-        .into_iter()
-        .map(|config| config.voters.into_iter().collect())
-        .collect();
+    let configs: Vec<BTreeSet<u64>> =
+        message.configs.into_iter().map(|config| config.voters.into_iter().collect()).collect();
     let nodes: BTreeMap<u64, PeerNode> = message
         .peers
         .into_iter()
@@ -72,27 +69,18 @@ fn membership_message(membership: &Membership) -> peer::Membership {
         configs: membership
             .get_joint_config()
             .iter()
-            .map(|voters| peer::Config {
-                voters: voters.iter().copied().collect(),
-            })
+            .map(|voters| peer::Config { voters: voters.iter().copied().collect() })
             .collect(),
         peers: membership
             .nodes()
-            .map(|(id, node)| peer::Peer {
-                id: *id,
-                urls: node.urls.to_vec(),
-            })
+            .map(|(id, node)| peer::Peer { id: *id, urls: node.urls.to_vec() })
             .collect(),
     }
 }
 
 /// Converts a vote to its wire message.
 pub(crate) fn vote_message(vote: &Vote) -> peer::Vote {
-    peer::Vote {
-        term: vote.leader_id.term,
-        node: vote.leader_id.voted_for,
-        committed: vote.committed,
-    }
+    peer::Vote { term: vote.leader_id.term, node: vote.leader_id.voted_for, committed: vote.committed }
 }
 
 /// Converts a wire message to a vote. A missing message is an error.
@@ -119,10 +107,7 @@ pub(crate) fn decode_vote(bytes: Bytes) -> io::Result<Vote> {
 
 /// Converts a log id to its wire message.
 pub(crate) fn log_id_message(id: &LogId) -> peer::LogId {
-    peer::LogId {
-        term: id.committed_leader_id().term,
-        index: id.index(),
-    }
+    peer::LogId { term: id.committed_leader_id().term, index: id.index() }
 }
 
 /// Converts a wire message to a log id.
@@ -145,13 +130,7 @@ mod tests {
         let membership = Membership::new(
             vec![BTreeSet::from([1, 2, 3])],
             BTreeMap::from([1, 2, 3, 4].map(|id| {
-                (
-                    id,
-                    PeerNode {
-                        urls: [format!("http://h{id}:2380")].into(),
-                        wants_vote: id == 4,
-                    },
-                )
+                (id, PeerNode { urls: [format!("http://h{id}:2380")].into(), wants_vote: id == 4 })
             })),
         )
         .unwrap();

@@ -182,9 +182,7 @@ impl NodeConfig {
 
     /// Returns the directory of the WAL segments.
     pub fn log_directory(&self) -> PathBuf {
-        self.wal_dir
-            .clone()
-            .unwrap_or_else(|| self.data_dir.join("member").join("wal"))
+        self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("member").join("wal"))
     }
 
     /// Returns the timeout of proposals and reads: 5 s plus two election timeouts. Source: etcd's

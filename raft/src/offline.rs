@@ -84,18 +84,12 @@ impl Rescued {
         directory: Option<&Path>,
         owner: Option<(u64, u64)>,
     ) -> Result<Self, Fault> {
-        let unusable = |what: &str| Fault::Unusable {
-            path: database.to_owned(),
-            what: what.to_owned(),
-        };
+        let unusable = |what: &str| Fault::Unusable { path: database.to_owned(), what: what.to_owned() };
         if !kelson_storage::tables::Tables::try_exists(disk.as_ref(), database)? {
             return Err(unusable("the database is missing"));
         }
         kelson_storage::tables::Tables::salvage(disk.as_ref(), database)?;
-        let options = StoreOptions {
-            database: database.to_owned(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: database.to_owned(), cache: CacheBudget::default() };
         let mut store = Store::open(disk.clone(), options)?;
         let Some(directory) = directory else {
             return Ok(Self {
@@ -114,12 +108,7 @@ impl Rescued {
             _wal: None,
         };
         log.apply(&mut store, u64::MAX)?.step(false)?;
-        Ok(Self {
-            store,
-            owner: salvaged.owner,
-            loss: salvaged.loss,
-            torn_tail: salvaged.torn_tail,
-        })
+        Ok(Self { store, owner: salvaged.owner, loss: salvaged.loss, torn_tail: salvaged.torn_tail })
     }
 }
 
@@ -158,10 +147,7 @@ impl Log {
         database: &Path,
         owner: (u64, u64),
     ) -> Result<Self, Fault> {
-        let options = StoreOptions {
-            database: database.to_owned(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: database.to_owned(), cache: CacheBudget::default() };
         let checkpoint = || Store::open(disk.clone(), options).ok()?.applied();
         Self::open_with(disk.clone(), directory, owner, checkpoint)
     }
@@ -239,11 +225,7 @@ impl Log {
             let crc = crc32fast::hash(&entry.payload);
             let position = entry.position;
             let content = self.content(entry)?;
-            visit(Entry {
-                position,
-                content,
-                crc,
-            })
+            visit(Entry { position, content, crc })
         })
     }
 
@@ -289,10 +271,7 @@ impl Log {
     }
 
     fn open_store(&self, disk: Arc<dyn Disk>, database: &Path) -> Result<Store, Fault> {
-        let options = StoreOptions {
-            database: database.to_owned(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: database.to_owned(), cache: CacheBudget::default() };
         if !kelson_storage::tables::Tables::try_exists(disk.as_ref(), database)? {
             return Err(self.unusable("the database for this log is missing".to_owned()));
         }
@@ -351,9 +330,7 @@ impl Log {
 
     fn payload(&self, entry: WalEntry) -> Result<crate::type_config::Payload, Fault> {
         let decoded = entry_of(log_id(entry.position), entry.payload);
-        decoded
-            .map(|entry| entry.payload)
-            .map_err(|error| self.unreadable(&error.to_string()))
+        decoded.map(|entry| entry.payload).map_err(|error| self.unreadable(&error.to_string()))
     }
 
     fn content(&self, entry: WalEntry) -> Result<Content, Fault> {
@@ -382,9 +359,6 @@ impl Log {
     }
 
     fn unusable(&self, what: String) -> Fault {
-        Fault::Unusable {
-            path: self.directory.clone(),
-            what,
-        }
+        Fault::Unusable { path: self.directory.clone(), what }
     }
 }

@@ -88,14 +88,7 @@ impl PendingProposals {
     /// without an outcome.
     pub(crate) fn next_id(&self) -> (CommandId, u64) {
         let seq = self.low + self.slots.len() as u64;
-        (
-            CommandId {
-                origin: self.origin,
-                session: self.session,
-                seq,
-            },
-            self.low,
-        )
+        (CommandId { origin: self.origin, session: self.session, seq }, self.low)
     }
 
     /// Whether one more command of `bytes` bytes is within the limits.
@@ -142,11 +135,7 @@ impl PendingProposals {
     /// for it.
     pub(crate) fn response_reads(&self, id: CommandId) -> ResponseReads {
         let is_ours = id.origin == self.origin && id.session == self.session;
-        let index = if is_ours {
-            id.seq.checked_sub(self.low)
-        } else {
-            None
-        };
+        let index = if is_ours { id.seq.checked_sub(self.low) } else { None };
         index
             .and_then(|index| self.slots.get(usize::try_from(index).ok()?))
             .filter(|slot| slot.answer.as_ref().is_some_and(|answer| !answer.is_closed()))
@@ -191,11 +180,7 @@ impl PendingProposals {
             }
             let is_late = self.unsent < self.late_below;
             self.unsent += 1;
-            if slot
-                .answer
-                .take_if(|answer| is_late && answer.is_closed())
-                .is_some()
-            {
+            if slot.answer.take_if(|answer| is_late && answer.is_closed()).is_some() {
                 self.bytes -= plain_bytes(&slot.bytes);
                 slot.bytes = Bytes::new();
             }
@@ -207,10 +192,7 @@ impl PendingProposals {
                 }
             }
         }
-        debug_assert!(
-            self.unsent <= self.next_id().0.seq,
-            "a command that does not exist counts as sent"
-        );
+        debug_assert!(self.unsent <= self.next_id().0.seq, "a command that does not exist counts as sent");
         self.drop_answered();
         taken
     }
@@ -255,9 +237,7 @@ impl PendingProposals {
         let Some(oldest) = self.slots.front() else {
             return false;
         };
-        let quiet = self
-            .last_progress
-            .is_none_or(|last| now.duration_since(last) > timeout);
+        let quiet = self.last_progress.is_none_or(|last| now.duration_since(last) > timeout);
         let stuck = quiet && now.duration_since(oldest.since) > timeout;
         if stuck {
             self.mark_late();
@@ -324,11 +304,7 @@ mod tests {
     use super::*;
 
     fn outcome(revision: u64) -> Outcome {
-        Outcome {
-            revision,
-            term: 1,
-            result: Ok(kelson_storage::store::outcome::Applied::Done),
-        }
+        Outcome { revision, term: 1, result: Ok(kelson_storage::store::outcome::Applied::Done) }
     }
 
     fn propose(
@@ -336,10 +312,7 @@ mod tests {
         now: Instant,
     ) -> (CommandId, oneshot::Receiver<Result<Outcome, ProposeError>>) {
         let (id, _) = pending.next_id();
-        (
-            id,
-            pending.push(Bytes::from(id.seq.to_string()), ResponseReads::Inline, now, None),
-        )
+        (id, pending.push(Bytes::from(id.seq.to_string()), ResponseReads::Inline, now, None))
     }
 
     #[tokio::test(start_paused = true)]
@@ -379,11 +352,7 @@ mod tests {
         assert_eq!(pending.take_unsent(9, 1000), ["1", "2"]);
         pending.resend_all();
         assert_eq!(pending.take_unsent(9, 1000), ["2"]);
-        assert_eq!(
-            pending.next_id().1,
-            awaited.seq,
-            "the low mark has passed the first"
-        );
+        assert_eq!(pending.next_id().1, awaited.seq, "the low mark has passed the first");
 
         drop(propose(&mut pending, now));
         pending.mark_late();
@@ -405,9 +374,7 @@ mod tests {
         pending.complete(CommandId { session: 1, ..id }, outcome(2), Instant::now());
         pending.complete(CommandId { origin: 8, ..id }, outcome(2), Instant::now());
         assert!(wait.try_recv().is_err());
-        pending.expire(now + Duration::from_secs(7), Duration::from_secs(7), |_| {
-            ProposeError::Timeout
-        });
+        pending.expire(now + Duration::from_secs(7), Duration::from_secs(7), |_| ProposeError::Timeout);
         assert_eq!(wait.try_recv().unwrap(), Err(ProposeError::Timeout));
         pending.complete(id, outcome(2), Instant::now());
         assert_eq!(pending.len(), 0);
@@ -421,10 +388,7 @@ mod tests {
         let (_oldest, _wait) = propose(&mut pending, start);
         let (second, _wait) = propose(&mut pending, start);
         pending.complete(second, outcome(2), Instant::now());
-        assert!(
-            !pending.is_stuck(start + 3 * timeout, timeout),
-            "apply has just brought one"
-        );
+        assert!(!pending.is_stuck(start + 3 * timeout, timeout), "apply has just brought one");
         assert!(pending.is_stuck(start + 5 * timeout, timeout));
         assert!(!pending.is_stuck(start + 5 * timeout, timeout), "said once");
     }

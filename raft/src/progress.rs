@@ -27,11 +27,7 @@ pub(crate) struct Report {
 impl Progress {
     /// Starts to track a transfer of which `done` units are already complete.
     pub(crate) fn new(done: u64, now: Instant) -> Self {
-        Self {
-            began: now,
-            done_before: done,
-            reported: now,
-        }
+        Self { began: now, done_before: done, reported: now }
     }
 
     /// Returns a report if one is due. A `total` of 0 means that it is unknown.
@@ -46,11 +42,7 @@ impl Progress {
         let seconds = millis.and_then(|millis| u64::try_from(millis.div_ceil(1000)).ok());
         Some(Report {
             percent: percent.min(99) as u64,
-            time_left: if total > 0 {
-                seconds.map(Duration::from_secs)
-            } else {
-                None
-            },
+            time_left: if total > 0 { seconds.map(Duration::from_secs) } else { None },
         })
     }
 }
@@ -58,8 +50,7 @@ impl Progress {
 impl Report {
     /// Returns the remaining time as a log field.
     pub(crate) fn time_left(&self) -> String {
-        self.time_left
-            .map_or_else(|| "unknown".to_owned(), |left| format!("{}s", left.as_secs()))
+        self.time_left.map_or_else(|| "unknown".to_owned(), |left| format!("{}s", left.as_secs()))
     }
 }
 

@@ -36,16 +36,9 @@ impl Quarantine {
         let file = file_in(disk, data_dir);
         let verdict = undecided_finding(&file)?;
         if let Some(finding) = &verdict {
-            tracing::warn!(
-                finding,
-                "serving no client until a quorum confirms this member's state"
-            );
+            tracing::warn!(finding, "serving no client until a quorum confirms this member's state");
         }
-        Ok(Self {
-            file,
-            executor,
-            is_in_doubt: watch::Sender::new(verdict.is_some()),
-        })
+        Ok(Self { file, executor, is_in_doubt: watch::Sender::new(verdict.is_some()) })
     }
 
     /// Whether this member's state must not reach clients or peers.
@@ -64,9 +57,7 @@ impl Quarantine {
         self.is_in_doubt.send_replace(true);
         let text = format!("{}{finding}\n", if is_final { "" } else { UNDECIDED });
         let file = self.file.clone();
-        self.executor
-            .blocking(move || file.replace(text.as_bytes()))
-            .await
+        self.executor.blocking(move || file.replace(text.as_bytes())).await
     }
 
     /// Records that a quorum has confirmed this member's state.
@@ -132,7 +123,5 @@ fn file_in(disk: Arc<dyn Disk>, data_dir: &Path) -> SmallFile {
 }
 
 fn read(file: &SmallFile) -> Result<Option<String>, Fault> {
-    Ok(file
-        .read()?
-        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    Ok(file.read()?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }

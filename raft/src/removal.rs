@@ -40,9 +40,7 @@ impl RemovalRecord {
     /// # Errors
     /// [`Fault::Io`].
     pub fn read(&self) -> Result<Option<Removal>, Fault> {
-        Ok(self.0.read()?.map(|content| Removal {
-            was_empty: content == WITHOUT_DATA,
-        }))
+        Ok(self.0.read()?.map(|content| Removal { was_empty: content == WITHOUT_DATA }))
     }
 
     /// Records `removal` durably.
@@ -65,10 +63,7 @@ mod tests {
             disk.create_directory(Path::new("/member")).unwrap();
             assert_eq!(on(disk.clone()).read().unwrap(), None);
             on(disk.clone()).write(Removal { was_empty }).unwrap();
-            assert_eq!(
-                disk.bytes(Path::new("/member/removed")).unwrap(),
-                content.as_bytes()
-            );
+            assert_eq!(disk.bytes(Path::new("/member/removed")).unwrap(), content.as_bytes());
             for seed in 0..20 {
                 assert_eq!(on(disk.crash(seed)).read().unwrap(), Some(Removal { was_empty }));
             }

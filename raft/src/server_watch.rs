@@ -34,12 +34,7 @@ impl ServerWatch {
     pub(crate) fn new(metrics: ServerMetrics, contact_interval: Duration) -> (Self, ServerRelay) {
         let (sender, changes) = watch::channel(());
         let announced = metrics.borrow_watched().clone();
-        let relay = ServerRelay {
-            metrics: metrics.clone(),
-            announced,
-            contact_interval,
-            sender,
-        };
+        let relay = ServerRelay { metrics: metrics.clone(), announced, contact_interval, sender };
         (Self { metrics, changes }, relay)
     }
 
@@ -86,10 +81,8 @@ impl ServerRelay {
             (Some(announced), Some(current)) => *current >= *announced + self.contact_interval,
             (announced, current) => announced != current,
         };
-        let without_contact = Metrics {
-            last_leader_contact: self.announced.last_leader_contact,
-            ..current.clone()
-        };
+        let without_contact =
+            Metrics { last_leader_contact: self.announced.last_leader_contact, ..current.clone() };
         is_new_contact || without_contact != self.announced
     }
 }

@@ -47,11 +47,7 @@ fn describe(frame: Frame) -> Option<String> {
     Some(match frame.kind {
         kind @ (Kind::Vote | Kind::PreVote) => {
             let request: peer::VoteRequest = frame.message().ok()?;
-            format!(
-                "{kind:?} for term {}, last entry {}",
-                request.vote?.term,
-                id(request.last)
-            )
+            format!("{kind:?} for term {}, last entry {}", request.vote?.term, id(request.last))
         }
         Kind::VoteReply => match frame.message::<peer::VoteReply>().ok()?.granted {
             true => "granted".to_owned(),
@@ -59,11 +55,7 @@ fn describe(frame: Frame) -> Option<String> {
         },
         Kind::Append => {
             let request: peer::AppendRequest = frame.message().ok()?;
-            format!(
-                "Append up to {}, committed {}",
-                id(request.entries.last()?.id),
-                id(request.commit)
-            )
+            format!("Append up to {}, committed {}", id(request.entries.last()?.id), id(request.commit))
         }
         Kind::AppendReply => match frame.message::<peer::AppendReply>().ok()?.outcome? {
             Outcome::Accepted(_) => return None,
@@ -112,11 +104,7 @@ fn read(frame: Frame) -> io::Result<()> {
             append_request(frame, OWN)?;
         }
         Kind::AppendReply => {
-            let exchange = Exchange {
-                own: OWN,
-                term: 1,
-                peer: OWN + 1,
-            };
+            let exchange = Exchange { own: OWN, term: 1, peer: OWN + 1 };
             let _: Result<_, _> = append_result(&frame.message()?, exchange)?;
         }
         Kind::Vote | Kind::PreVote => {
@@ -150,11 +138,7 @@ fn read(frame: Frame) -> io::Result<()> {
         }
         Kind::ReadIndex => {
             let request: peer::ReadIndexRequest = frame.message()?;
-            request
-                .vote
-                .as_ref()
-                .map(|vote| vote_of(Some(vote)))
-                .transpose()?;
+            request.vote.as_ref().map(|vote| vote_of(Some(vote))).transpose()?;
         }
         Kind::ReadIndexReply => {
             frame.message::<peer::ReadIndexReply>()?;

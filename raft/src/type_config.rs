@@ -45,14 +45,11 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) fn voters_of(membership: &StoredMembership) -> impl Iterator<Item = u64> {
     let configs = membership.get_joint_config();
     let lowest_from = move |from: Bound<u64>| {
-        let lowest_of_each = configs
-            .iter()
-            .filter_map(|voters| voters.range((from, Bound::Unbounded)).next());
+        let lowest_of_each =
+            configs.iter().filter_map(|voters| voters.range((from, Bound::Unbounded)).next());
         lowest_of_each.min().copied()
     };
-    std::iter::successors(lowest_from(Bound::Unbounded), move |id| {
-        lowest_from(Bound::Excluded(*id))
-    })
+    std::iter::successors(lowest_from(Bound::Unbounded), move |id| lowest_from(Bound::Excluded(*id)))
 }
 
 /// The data that openraft's membership keeps for a member.
@@ -89,9 +86,7 @@ impl Batch {
         for proposal in proposals {
             bytes.put_slice(proposal);
         }
-        Self {
-            bytes: bytes.freeze(),
-        }
+        Self { bytes: bytes.freeze() }
     }
 
     /// Returns the whole payload, including the kind byte.
@@ -125,10 +120,7 @@ impl fmt::Display for Batch {
 
 /// Converts openraft's log id to a log position.
 pub(crate) fn position(id: &LogId) -> LogPosition {
-    LogPosition {
-        term: id.committed_leader_id().term,
-        index: id.index(),
-    }
+    LogPosition { term: id.committed_leader_id().term, index: id.index() }
 }
 
 /// Converts a log position to openraft's log id.

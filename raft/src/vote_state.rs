@@ -53,20 +53,11 @@ struct Known {
 impl VoteState {
     /// Creates the state at startup, with the vote recovered from the WAL.
     pub(crate) fn new(vote: Option<Vote>) -> Self {
-        let known = Known {
-            vote,
-            is_of_this_incarnation: false,
-            committed: None,
-            membership: None,
-            read_index: 0,
-        };
+        let known =
+            Known { vote, is_of_this_incarnation: false, committed: None, membership: None, read_index: 0 };
         Self {
             known: Mutex::new(known),
-            saving: watch::Sender::new(VoteSave {
-                vote,
-                in_progress: false,
-                saved_at: None,
-            }),
+            saving: watch::Sender::new(VoteSave { vote, in_progress: false, saved_at: None }),
         }
     }
 
@@ -80,18 +71,11 @@ impl VoteState {
         // lower. The term and the candidate stay the same, so that is not a step back.
         let advances =
             |old: Vote| old <= vote || !known.is_of_this_incarnation && old.leader_id == vote.leader_id;
-        assert!(
-            known.vote.is_none_or(advances),
-            "the vote went back to {vote}: {known:?}"
-        );
+        assert!(known.vote.is_none_or(advances), "the vote went back to {vote}: {known:?}");
         known.vote = Some(vote);
         known.is_of_this_incarnation = true;
         drop(known);
-        self.saving.send_replace(VoteSave {
-            vote: Some(vote),
-            in_progress: true,
-            saved_at: None,
-        });
+        self.saving.send_replace(VoteSave { vote: Some(vote), in_progress: true, saved_at: None });
     }
 
     /// Records that the newest vote is durable.
@@ -149,10 +133,7 @@ impl VoteState {
     ) -> Option<LogId> {
         let known = *self.known.lock();
         // A leader of an earlier term need not have the entry, and its requests are refused anyway.
-        if known
-            .vote
-            .is_some_and(|own| own.leader_id.term > vote.leader_id.term)
-        {
+        if known.vote.is_some_and(|own| own.leader_id.term > vote.leader_id.term) {
             return None;
         }
         let committed = known.committed?;
@@ -189,10 +170,7 @@ impl VoteState {
     /// Records that a snapshot has replaced the log up to index `last`. A membership there is either the
     /// snapshot's or was never committed, and openraft discards it without a truncation.
     pub(crate) fn replaces_up_to(&self, last: u64) {
-        self.known
-            .lock()
-            .membership
-            .take_if(|index| *index <= last && !mutant!("lost-membership-counts"));
+        self.known.lock().membership.take_if(|index| *index <= last && !mutant!("lost-membership-counts"));
     }
 
     /// Returns this member's vote if it is a committed vote for `leader`.
@@ -238,19 +216,14 @@ impl VoteState {
             if mutant!("replicas-confirm-reads") {
                 return (peers.len() + 1) * 2 > voters.len();
             }
-            let agreed = voters
-                .iter()
-                .filter(|voter| **voter == id || peers.contains(voter));
+            let agreed = voters.iter().filter(|voter| **voter == id || peers.contains(voter));
             agreed.count() * 2 > voters.len()
         };
         let configs = membership.membership().get_joint_config();
         if reported_vote != vote || !is_newest || !configs.iter().all(is_quorum) {
             return None;
         }
-        assert!(
-            committed.index() >= known.read_index,
-            "the read index fell: {known:?}"
-        );
+        assert!(committed.index() >= known.read_index, "the read index fell: {known:?}");
         known.read_index = committed.index();
         Some(committed)
     }
@@ -280,10 +253,7 @@ mod tests {
 
     fn members(configs: &[&[u64]]) -> StoredMembership {
         let configs = configs.iter().map(|ids| ids.iter().copied().collect()).collect();
-        StoredMembership::new(
-            Some(LogId::new_term_index(1, 0)),
-            Membership::new_with_defaults(configs, []),
-        )
+        StoredMembership::new(Some(LogId::new_term_index(1, 0)), Membership::new_with_defaults(configs, []))
     }
 
     /// Leads by `vote` and has committed up to index 40 of `term`.
@@ -309,11 +279,7 @@ mod tests {
             Vote::new_committed(7, 3),
             Vote::new(7, LEADER),
         ] {
-            assert_eq!(
-                leader.confirmed_read_index(LEADER, &[PEER], other, &three),
-                None,
-                "{other}"
-            );
+            assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], other, &three), None, "{other}");
         }
         // Who is no voter, or is the leader itself, adds nothing to it.
         for other in [LEADER, 4] {
@@ -321,10 +287,7 @@ mod tests {
         }
         let five = members(&[&[1, 2, 3, 4, 5]]);
         assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &five), None);
-        assert_eq!(
-            leader.confirmed_read_index(LEADER, &[PEER, 5], vote, &five),
-            index
-        );
+        assert_eq!(leader.confirmed_read_index(LEADER, &[PEER, 5], vote, &five), index);
         for configs in [members(&[&[1, 2, 3], &[1, 4, 5]]), members(&[&[2, 3, 4]])] {
             assert_eq!(leader.confirmed_read_index(LEADER, &[PEER], vote, &configs), None);
         }
@@ -376,15 +339,8 @@ mod tests {
             (9, 4, 99, true),
             (6, 6, 12, false),
         ] {
-            let (vote, id) = (
-                Vote::new_committed(leaders_term, LEADER),
-                LogId::new_term_index(term, index),
-            );
-            assert_eq!(
-                follower.contradicted_commit(&vote, [id]).is_some(),
-                expected,
-                "{vote} {id}"
-            );
+            let (vote, id) = (Vote::new_committed(leaders_term, LEADER), LogId::new_term_index(term, index));
+            assert_eq!(follower.contradicted_commit(&vote, [id]).is_some(), expected, "{vote} {id}");
         }
     }
 
@@ -415,9 +371,7 @@ mod tests {
         for (term, index) in [(7, 50), (8, 49)] {
             let vote = Vote::new_committed(term, 1);
             state.votes(vote);
-            state.commits(crate::type_config::log_id(
-                kelson_storage::revision::LogPosition { term, index },
-            ));
+            state.commits(crate::type_config::log_id(kelson_storage::revision::LogPosition { term, index }));
             assert!(state.confirmed_read_index(1, &[], vote, &alone).is_some());
         }
     }

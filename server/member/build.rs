@@ -27,10 +27,7 @@ fn main() {
     if commit.is_none() && is_for_installation {
         commit = checked_out_commit();
     }
-    println!(
-        "cargo:rustc-env=KELSON_COMMIT={}",
-        commit.as_deref().unwrap_or("unknown")
-    );
+    println!("cargo:rustc-env=KELSON_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
     println!("cargo:rustc-env=KELSON_MANUAL_URL={}", manual_url());
 }
 

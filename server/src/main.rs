@@ -35,9 +35,7 @@ fn unset_empty_variables() {
         "TMPDIR",
     ];
     for (name, value) in std::env::vars_os() {
-        let is_setting = PREFIXES
-            .iter()
-            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()));
+        let is_setting = PREFIXES.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()));
         if is_setting && value.is_empty() {
             // SAFETY: no other thread runs yet.
             unsafe { std::env::remove_var(name) };

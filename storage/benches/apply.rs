@@ -55,11 +55,7 @@ fn bench(criterion: &mut Criterion) {
                         result: CompareResult::Greater,
                         operand: CompareOperand::Mod(0),
                     }],
-                    success: vec![TxnOp::Put(Put {
-                        key,
-                        value: value.clone(),
-                        ..Put::default()
-                    })],
+                    success: vec![TxnOp::Put(Put { key, value: value.clone(), ..Put::default() })],
                     failure: Vec::new(),
                 })
             };
@@ -74,10 +70,7 @@ fn bench(criterion: &mut Criterion) {
                         ..Put::default()
                     })
                 });
-                Command::Txn(Txn {
-                    success: puts.collect(),
-                    ..Txn::default()
-                })
+                Command::Txn(Txn { success: puts.collect(), ..Txn::default() })
             };
             bencher.iter_custom(|commands| time(&mut bench, commands, txn));
         });

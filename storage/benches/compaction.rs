@@ -30,9 +30,7 @@ fn overwrite(bench: &mut Bench, keys: u64, revision: u64) -> u64 {
 
 /// Compacts to `revision`. Returns what that took in all, and in its longest step.
 fn compact(bench: &mut Bench, revision: u64) -> (Duration, Duration) {
-    let command = Command::Compact {
-        revision: revision as i64,
-    };
+    let command = Command::Compact { revision: revision as i64 };
     let entry = bench.entry([command].into_iter());
     bench.apply(&entry);
     let (mut total, mut longest) = (Duration::ZERO, Duration::ZERO);

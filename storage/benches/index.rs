@@ -39,9 +39,7 @@ fn meta(revision: u64) -> KeyMeta {
 }
 
 fn loaded(keys: u64) -> Index {
-    let mut entries: Vec<_> = (0..keys)
-        .map(|number| (Bytes::from(key(number)), meta(number)))
-        .collect();
+    let mut entries: Vec<_> = (0..keys).map(|number| (Bytes::from(key(number)), meta(number))).collect();
     entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     Index::bulk_load(entries)
 }
@@ -54,10 +52,7 @@ struct Keys {
 
 impl Keys {
     fn numbered(numbers: std::ops::Range<u64>) -> Self {
-        Self {
-            keys: numbers.map(key).collect(),
-            next: 0,
-        }
+        Self { keys: numbers.map(key).collect(), next: 0 }
     }
 
     fn next(&mut self) -> &[u8] {
@@ -73,10 +68,7 @@ fn writes(criterion: &mut Criterion) {
         for number in 0..keys {
             index.insert(&key(number), meta(number));
         }
-        println!(
-            "{keys} keys inserted: {} bytes per key",
-            index.view().heap_bytes() as u64 / keys
-        );
+        println!("{keys} keys inserted: {} bytes per key", index.view().heap_bytes() as u64 / keys);
 
         let mut present = Keys::numbered(0..keys);
         group.bench_function("update", |bencher| {
@@ -138,10 +130,7 @@ fn reads(criterion: &mut Criterion) {
     for keys in SIZES {
         let mut group = criterion.benchmark_group(format!("index/{keys}"));
         let index = loaded(keys);
-        println!(
-            "{keys} keys loaded: {} bytes per key",
-            index.view().heap_bytes() as u64 / keys
-        );
+        println!("{keys} keys loaded: {} bytes per key", index.view().heap_bytes() as u64 / keys);
         let root = index.root();
         let mut present = Keys::numbered(0..keys);
         group.bench_function("get", |bencher| bencher.iter(|| root.get(present.next())));
@@ -175,9 +164,7 @@ fn reads(criterion: &mut Criterion) {
 
 fn loads(criterion: &mut Criterion) {
     for keys in SIZES {
-        let mut entries: Vec<_> = (0..keys)
-            .map(|number| (Bytes::from(key(number)), meta(number)))
-            .collect();
+        let mut entries: Vec<_> = (0..keys).map(|number| (Bytes::from(key(number)), meta(number))).collect();
         entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         let mut group = criterion.benchmark_group(format!("index/{keys}"));
         group.sample_size(10);

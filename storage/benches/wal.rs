@@ -34,31 +34,19 @@ impl Log {
         };
         let (mut wal, _) = Wal::open(Arc::new(disk), options, true).expect("the disk works");
         while wal.tidy().expect("the disk works") {}
-        Self {
-            wal,
-            next: 0,
-            _scratch: scratch,
-        }
+        Self { wal, next: 0, _scratch: scratch }
     }
 
     fn group(&mut self, entries: &[Bytes], sync: bool) {
         for payload in entries {
-            let position = LogPosition {
-                term: 1,
-                index: self.next,
-            };
-            let entry = WalEntry {
-                position,
-                payload: payload.clone(),
-            };
+            let position = LogPosition { term: 1, index: self.next };
+            let entry = WalEntry { position, payload: payload.clone() };
             self.wal.append(&entry).expect("the disk works");
             self.next += 1;
         }
         if self.next % 1024 < entries.len() as u64 && self.next > ENTRIES_KEPT {
             let index = self.next - ENTRIES_KEPT;
-            self.wal
-                .purge(LogPosition { term: 1, index })
-                .expect("the disk works");
+            self.wal.purge(LogPosition { term: 1, index }).expect("the disk works");
         }
         self.wal.flush(sync).expect("the disk works");
     }
@@ -66,10 +54,7 @@ impl Log {
 
 fn groups(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("wal");
-    for (name, disk) in [
-        ("write", RealDisk::without_sync()),
-        ("write_and_sync", RealDisk::new()),
-    ] {
+    for (name, disk) in [("write", RealDisk::without_sync()), ("write_and_sync", RealDisk::new())] {
         for count in [1, 100, 1000] {
             let entries = vec![Bytes::from(vec![7; ENTRY_BYTES]); count];
             let mut log = Log::new(disk);

@@ -164,20 +164,12 @@ pub enum Fault {
 impl Fault {
     /// A failed system call.
     pub fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::Io {
-            operation,
-            path: path.to_owned(),
-            source,
-        }
+        Self::Io { operation, path: path.to_owned(), source }
     }
 
     /// Damaged bytes at `offset` of `path`.
     pub fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> Self {
         crate::cover!("damage_refused");
-        Self::Damaged {
-            path: path.to_owned(),
-            offset,
-            what: what.into(),
-        }
+        Self::Damaged { path: path.to_owned(), offset, what: what.into() }
     }
 }

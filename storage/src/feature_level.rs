@@ -37,9 +37,7 @@ impl FeatureLevel {
 
     /// Returns the level with this number, or `None` if this release does not know it.
     pub fn of(number: u32) -> Option<Self> {
-        [Self::One, Self::Two, Self::Three, Self::Four]
-            .into_iter()
-            .find(|level| level.number() == number)
+        [Self::One, Self::Two, Self::Three, Self::Four].into_iter().find(|level| level.number() == number)
     }
 
     /// Returns the number by which files, peers and metrics name the level.

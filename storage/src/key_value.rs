@@ -34,11 +34,7 @@ impl<'a> KeyValue<'a> {
     /// Bytes of the encoding.
     pub fn encoded_len(&self) -> usize {
         let number = |value: i64| {
-            if value == 0 {
-                0
-            } else {
-                1 + varint_len(value as u64)
-            }
+            if value == 0 { 0 } else { 1 + varint_len(value as u64) }
         };
         let bytes = |value: &[u8]| match value.len() {
             0 => 0,

@@ -47,12 +47,7 @@ impl CacheBudget {
     /// Divides `bytes`.
     pub fn of(bytes: u64) -> Self {
         let part = |of_twelve: u64| usize::try_from(bytes / 12 * of_twelve).unwrap_or(usize::MAX);
-        Self {
-            tables: part(4),
-            overlay: part(2),
-            event_ring: part(2),
-            log: part(4),
-        }
+        Self { tables: part(4), overlay: part(2), event_ring: part(2), log: part(4) }
     }
 }
 

@@ -118,12 +118,8 @@ mod tests {
 
     #[test]
     fn byte_order_is_history_order() {
-        let ordered = [
-            Revision::new(0, 1),
-            Revision::new(1, 0),
-            Revision::new(1, 256),
-            Revision::new(256, 0),
-        ];
+        let ordered =
+            [Revision::new(0, 1), Revision::new(1, 0), Revision::new(1, 256), Revision::new(256, 0)];
         for pair in ordered.windows(2) {
             assert!(pair[0].to_bytes() < pair[1].to_bytes());
             assert_eq!(Revision::from_bytes(pair[0].to_bytes()), pair[0]);

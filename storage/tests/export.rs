@@ -22,35 +22,18 @@ fn a_snapshot_exceeds_the_bytes_in_use_by_at_most_2_percent_and_64_kib() {
         (0, 0, 30_000),
     ] {
         let scratch = tempfile::tempdir().unwrap();
-        let options = StoreOptions {
-            database: scratch.path().join("db"),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: scratch.path().join("db"), cache: CacheBudget::default() };
         let store = Store::open(Arc::new(RealDisk::without_sync()), options).unwrap();
         let tables = store.reader().tables();
-        let row = Arc::new(Row {
-            kv: vec![7; row_bytes].into(),
-            ..Row::default()
-        });
+        let row = Arc::new(Row { kv: vec![7; row_bytes].into(), ..Row::default() });
         let batch = WriteBatch {
-            rows: (0..rows)
-                .map(|sub| (Revision::new(2, sub), Arc::clone(&row)))
-                .collect(),
-            leases_put: (1..=leases)
-                .map(|id| LeaseRow {
-                    id: -id,
-                    ttl: 9_000_000_000,
-                })
-                .collect(),
+            rows: (0..rows).map(|sub| (Revision::new(2, sub), Arc::clone(&row))).collect(),
+            leases_put: (1..=leases).map(|id| LeaseRow { id: -id, ttl: 9_000_000_000 }).collect(),
             ..WriteBatch::default()
         };
         tables.write(&batch, false).unwrap();
         let in_use = tables.size().in_use;
-        let bytes = Export::pin(tables)
-            .unwrap()
-            .measure(&mut |_| Ok(()))
-            .unwrap()
-            .bytes();
+        let bytes = Export::pin(tables).unwrap().measure(&mut |_| Ok(())).unwrap().bytes();
         assert!(
             (in_use * 9 / 10..=in_use + in_use / 50 + 64 * 1024).contains(&bytes),
             "{rows} rows of {row_bytes} bytes and {leases} leases: {in_use} in use, {bytes} in the snapshot"

@@ -117,12 +117,7 @@ pub fn run(options: &Options) -> Result<()> {
     let mut campaigns = Vec::new();
     for server in servers {
         println!("{} ({})", server.version, server.binary.display());
-        campaigns.push(Campaign::new(
-            server,
-            &options.directory,
-            with_network,
-            options.keep,
-        )?);
+        campaigns.push(Campaign::new(server, &options.directory, with_network, options.keep)?);
     }
     for plan in &plans {
         // In turns, so that all meet the same machine.

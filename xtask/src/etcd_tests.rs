@@ -39,11 +39,9 @@ pub fn run(Flags { binary, pattern }: Flags) -> Result<()> {
     succeed(Command::new(root.join(".ci/fetch-etcd")).arg("tests"))?;
     let peers = root.join("target/peers");
     let programs = tempfile::tempdir()?;
-    for (name, target) in [
-        ("etcd", binary),
-        ("etcdctl", peers.join("etcdctl")),
-        ("etcdutl", peers.join("etcdutl")),
-    ] {
+    for (name, target) in
+        [("etcd", binary), ("etcdctl", peers.join("etcdctl")), ("etcdutl", peers.join("etcdutl"))]
+    {
         std::os::unix::fs::symlink(target, programs.path().join(name))?;
     }
     // The suite finds its certificates relative to its own directory.
@@ -57,27 +55,13 @@ pub fn run(Flags { binary, pattern }: Flags) -> Result<()> {
             Command::new(peers.join(format!("{suite}.test")))
                 .current_dir(module.join(suite))
                 .env("E2E_TEST_MINIMAL", "true")
-                .args([
-                    "-test.v",
-                    "-test.timeout=2h",
-                    "-test.skip",
-                    SKIPPED,
-                    "-test.run",
-                    pattern,
-                ])
+                .args(["-test.v", "-test.timeout=2h", "-test.skip", SKIPPED, "-test.run", pattern])
                 .arg("-bin-dir")
                 .arg(programs.path()),
         )
     };
     if pattern.is_empty() || pattern.contains("Discovery") {
-        run(
-            "e2e",
-            if pattern.is_empty() {
-                "UsingV3Discovery"
-            } else {
-                &pattern
-            },
-        )?;
+        run("e2e", if pattern.is_empty() { "UsingV3Discovery" } else { &pattern })?;
     }
     run("common", &pattern)
 }

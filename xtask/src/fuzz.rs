@@ -74,9 +74,7 @@ impl Flags {
             return Ok(TARGETS.iter().collect());
         }
         let target = fuzz::target(&self.target);
-        Ok(vec![target.with_context(|| {
-            format!("there is no target {}\n{}", self.target, targets_help())
-        })?])
+        Ok(vec![target.with_context(|| format!("there is no target {}\n{}", self.target, targets_help()))?])
     }
 
     /// Builds the fuzzer; returns its path.
@@ -108,10 +106,7 @@ impl Flags {
     /// Fuzzes one target. What is found on the way is kept beside the build, not in the corpus: that is small
     /// and chosen.
     fn fuzz(&self, root: &Path, fuzzer: &Path, target: &Target) -> anyhow::Result<bool> {
-        println!(
-            "fuzz {} --seconds {}: {}",
-            target.name, self.seconds, target.promise
-        );
+        println!("fuzz {} --seconds {}: {}", target.name, self.seconds, target.promise);
         let seeds = root.join("corpus").join(target.name);
         let found = root.join("found").join(target.name);
         let artifacts = root.join("artifacts").join(target.name);
@@ -131,11 +126,7 @@ impl Flags {
         let log = String::from_utf8_lossy(&output.stderr);
         let held = output.status.success();
         let runs = runs_of(&log);
-        println!(
-            "{}: {runs} runs, {}",
-            target.name,
-            if held { "held" } else { "BROKEN" }
-        );
+        println!("{}: {runs} runs, {}", target.name, if held { "held" } else { "BROKEN" });
         if !held {
             let lines: Vec<&str> = log.lines().collect();
             println!("{}", lines[lines.len().saturating_sub(40)..].join("\n"));
@@ -155,8 +146,6 @@ fn runs_of(log: &str) -> u64 {
 }
 
 fn targets_help() -> String {
-    let targets = TARGETS
-        .iter()
-        .map(|target| format!("\n  {:<16} {}", target.name, target.promise));
+    let targets = TARGETS.iter().map(|target| format!("\n  {:<16} {}", target.name, target.promise));
     format!("Targets:{}", targets.collect::<String>())
 }

@@ -57,15 +57,9 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
         println!("{} {}: {result}", mutant.name, mutant.breaks);
         // The summary table omits the panic message, which the line above has printed.
         let result = result.split(" (").next().unwrap_or_default();
-        rows.push(format!(
-            "| {} | {} | {checker} | {result} |",
-            mutant.name, mutant.breaks
-        ));
+        rows.push(format!("| {} | {} | {checker} | {result} |", mutant.name, mutant.breaks));
     }
-    println!(
-        "\n| mutant | bug | checker | result |\n|---|---|---|---|\n{}",
-        rows.join("\n")
-    );
+    println!("\n| mutant | bug | checker | result |\n|---|---|---|---|\n{}", rows.join("\n"));
     ensure!(survivors.is_empty(), "not caught: {}", survivors.join(","));
     Ok(())
 }
@@ -129,11 +123,7 @@ impl Selection {
         let takes_members = mutants
             .iter()
             .any(|mutant| matches!(mutant.hunt, Detector::By(checker, _) if checker.takes_members()));
-        let scope = if takes_members {
-            Scope::Everything
-        } else {
-            Scope::Parts
-        };
+        let scope = if takes_members { Scope::Everything } else { Scope::Parts };
         Ok(Self { mutants, scope })
     }
 }
@@ -153,17 +143,12 @@ fn one_per_checker(turn: usize) -> Vec<&'static Mutant> {
             by_checker.entry(checker).or_default().push(mutant);
         }
     }
-    by_checker
-        .values()
-        .map(|mutants| mutants[turn % mutants.len()])
-        .collect()
+    by_checker.values().map(|mutants| mutants[turn % mutants.len()]).collect()
 }
 
 /// Number of commits up to this one.
 fn commits() -> anyhow::Result<usize> {
-    let output = Command::new("git")
-        .args(["rev-list", "--count", "HEAD"])
-        .output()?;
+    let output = Command::new("git").args(["rev-list", "--count", "HEAD"]).output()?;
     String::from_utf8_lossy(&output.stdout)
         .trim()
         .parse()

@@ -55,9 +55,7 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
     power_cut::own_mounts()?;
     let scratch = flags.directory.join(format!("power-cut-{}", std::process::id()));
     std::fs::create_dir_all(&scratch).with_context(|| scratch.display().to_string())?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let verdict = runtime.block_on(async {
         tokio::select! {
             biased;
@@ -67,10 +65,7 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
     });
     match &verdict {
         Ok(()) => std::fs::remove_dir_all(&scratch).with_context(|| scratch.display().to_string())?,
-        Err(_) => println!(
-            "images, logs and client histories are kept in {}",
-            scratch.display()
-        ),
+        Err(_) => println!("images, logs and client histories are kept in {}", scratch.display()),
     }
     verdict
 }
@@ -87,11 +82,7 @@ impl Flags {
                 sum.add(&self.cut(binary, members, cycles, false, scratch).await?);
             }
             let verdict = sum.verdict();
-            println!(
-                "{}: {sum}: {}",
-                binary.display(),
-                if verdict.is_ok() { "pass" } else { "fail" }
-            );
+            println!("{}: {sum}: {}", binary.display(), if verdict.is_ok() { "pass" } else { "fail" });
             verdict?;
         }
         Ok(())
@@ -100,11 +91,7 @@ impl Flags {
     async fn must_lose(&self, control: &Path, scratch: &Path) -> anyhow::Result<()> {
         let sum = self.cut(control, 1, CONTROL_CUTS, true, scratch).await?;
         println!("{}, the control: {sum}", control.display());
-        ensure!(
-            sum.lost > 0,
-            "the control lost nothing in {} cuts: the instrument is dead",
-            sum.cuts
-        );
+        ensure!(sum.lost > 0, "the control lost nothing in {} cuts: the instrument is dead", sum.cuts);
         Ok(())
     }
 
@@ -174,16 +161,8 @@ impl Sum {
     }
 
     fn verdict(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.cuts == 0 || self.acknowledged > 0,
-            "nothing was acknowledged: this shows nothing"
-        );
-        ensure!(
-            self.harmful == 0,
-            "{} of {} cuts did harm",
-            self.harmful,
-            self.cuts
-        );
+        ensure!(self.cuts == 0 || self.acknowledged > 0, "nothing was acknowledged: this shows nothing");
+        ensure!(self.harmful == 0, "{} of {} cuts did harm", self.harmful, self.cuts);
         Ok(())
     }
 }
@@ -199,20 +178,8 @@ impl std::fmt::Display for Sum {
 }
 
 fn tell(cycle: &Cycle) {
-    let Cycle {
-        number,
-        cut,
-        second_cut,
-        acknowledged,
-        unknown,
-        recovery,
-        found,
-    } = cycle;
-    let again = if *second_cut {
-        " and again at the start"
-    } else {
-        ""
-    };
+    let Cycle { number, cut, second_cut, acknowledged, unknown, recovery, found } = cycle;
+    let again = if *second_cut { " and again at the start" } else { "" };
     println!(
         "cycle {number:>3}: cut {cut:?}{again}; {acknowledged} acknowledged, {unknown} unknown; serves after {} ms; \
          {} keys, {} lost, {} invented",

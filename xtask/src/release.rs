@@ -28,15 +28,8 @@ mod tests {
     #[test]
     fn versions_name_commits() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let versions: Vec<_> = all(&root)
-            .unwrap()
-            .into_iter()
-            .map(|(version, _)| version)
-            .collect();
-        assert!(
-            versions.ends_with(&["0.2.0".into(), "0.1.0".into()]),
-            "{versions:?}"
-        );
+        let versions: Vec<_> = all(&root).unwrap().into_iter().map(|(version, _)| version).collect();
+        assert!(versions.ends_with(&["0.2.0".into(), "0.1.0".into()]), "{versions:?}");
         assert_eq!(commit_of(&root, "0.2.0").unwrap().len(), 7);
         assert_eq!(commit_of(&root, "HEAD~1").unwrap(), "HEAD~1");
     }

@@ -107,10 +107,8 @@ impl Flags {
         if self.twice && report.violation.is_none() {
             let again = sim::run(&self.plan(seed), self.trace);
             if again.trace != report.trace {
-                report.violation = Some(format!(
-                    "not the same run twice: {:x?}, then {:x?}",
-                    report.trace, again.trace
-                ));
+                report.violation =
+                    Some(format!("not the same run twice: {:x?}, then {:x?}", report.trace, again.trace));
             }
         }
         report
@@ -118,10 +116,7 @@ impl Flags {
 
     /// How to play one seed again.
     fn command(&self, seed: u64, without: &BTreeSet<FaultKind>) -> String {
-        let mut command = format!(
-            "cargo xtask sim --seed {seed} --seconds {}",
-            self.duration.as_secs()
-        );
+        let mut command = format!("cargo xtask sim --seed {seed} --seconds {}", self.duration.as_secs());
         if self.lasting {
             command += " --lasting";
         }
@@ -178,10 +173,7 @@ pub fn run(flags: &Flags) -> anyhow::Result<()> {
         sum.deaths,
         sum.failed.len()
     );
-    println!(
-        "availability checked in {} periods with a fault",
-        sum.checked_periods
-    );
+    println!("availability checked in {} periods with a fault", sum.checked_periods);
     println!("{}", sum.coverage);
     let never = sum.coverage.reached.iter().filter(|(_, count)| **count == 0);
     let never: Vec<&str> = never.map(|(mark, _)| mark.as_str()).collect();
@@ -262,9 +254,8 @@ fn end_with_what_hangs(flags: &Flags, sum: &Mutex<Sum>, playing: &Mutex<BTreeMap
     while locked(sum).played < flags.count {
         #[expect(clippy::disallowed_methods, reason = "looks at other threads, on no runtime")]
         std::thread::sleep(LOOK_EVERY);
-        let hanging = locked(playing)
-            .iter()
-            .find_map(|(seed, since)| (since.elapsed() > HANGS_AFTER).then_some(*seed));
+        let hanging =
+            locked(playing).iter().find_map(|(seed, since)| (since.elapsed() > HANGS_AFTER).then_some(*seed));
         if let Some(seed) = hanging {
             println!(
                 "seed {seed} hangs: {HANGS_AFTER:?} and no end\n    {}",
@@ -305,10 +296,7 @@ fn add(sum: &mut Sum, flags: &Flags, seed: u64, report: Report) {
         println!("cannot write {path}: {error}");
     }
     if let Some(violation) = report.violation {
-        println!(
-            "seed {seed}: {violation}\n    {}",
-            flags.command(seed, &flags.without())
-        );
+        println!("seed {seed}: {violation}\n    {}", flags.command(seed, &flags.without()));
         sum.failed.push((seed, violation));
     }
 }

@@ -42,14 +42,7 @@ pub struct Flags {
 ///
 /// If a build fails, or a checker does.
 pub fn run(flags: Flags) -> Result<()> {
-    let Flags {
-        from,
-        from_binary,
-        binary,
-        seed,
-        keep,
-        copy_to,
-    } = flags;
+    let Flags { from, from_binary, binary, seed, keep, copy_to } = flags;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
     let directory = root.join("target/upgrade");
     let (old, source) = match (from, from_binary) {
@@ -66,11 +59,7 @@ pub fn run(flags: Flags) -> Result<()> {
         return Ok(());
     }
     let new = Server::of(&binary.map_or_else(|| build(&root), Ok)?)?;
-    println!(
-        "from {} to {} and back",
-        old.binary.display(),
-        new.binary.display()
-    );
+    println!("from {} to {} and back", old.binary.display(), new.binary.display());
     println!("again: cargo xtask upgrade {source} --seed {seed}");
     // After the builds, which may download, and before any other thread starts.
     let with_network = network::enter_or_say();
@@ -88,13 +77,8 @@ fn build_commit(root: &Path, commit: &str, directory: &Path) -> Result<PathBuf> 
         git
     };
     let name = format!("{commit}^{{commit}}");
-    let found = git()
-        .args(["rev-parse", "--verify", "--short", "--end-of-options", &name])
-        .output()?;
-    ensure!(
-        found.status.success(),
-        "{commit} is not a commit of this repository"
-    );
+    let found = git().args(["rev-parse", "--verify", "--short", "--end-of-options", &name]).output()?;
+    ensure!(found.status.success(), "{commit} is not a commit of this repository");
     let hash = String::from_utf8(found.stdout)?.trim().to_owned();
     let binary = directory.join(format!("kelson-{hash}"));
     if binary.exists() {

@@ -5,10 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 fn list() -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(["long", "--list"])
-        .output()
-        .expect("xtask starts");
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_xtask")).args(["long", "--list"]).output().expect("xtask starts");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -16,12 +14,7 @@ fn list() -> String {
 #[test]
 fn the_list_names_every_suite_that_is_a_program_of_its_own() {
     let list = list();
-    for suite in [
-        ".ci/check-macos",
-        ".ci/check-release-code",
-        "examples/embed/Cargo.toml",
-        "e2e/install",
-    ] {
+    for suite in [".ci/check-macos", ".ci/check-release-code", "examples/embed/Cargo.toml", "e2e/install"] {
         assert!(list.contains(suite), "{suite} is not in:\n{list}");
         assert!(Path::new("..").join(suite).exists(), "{suite}");
     }

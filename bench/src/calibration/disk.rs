@@ -102,10 +102,7 @@ pub async fn disk_tail(directory: &Path, time: Duration) -> anyhow::Result<DiskT
                 break;
             }
             sleep(due.saturating_sub(started.elapsed()));
-            file.write_all_at(
-                &[9; WRITE_BYTES],
-                u64::from(number) % TAIL_BLOCKS * WRITE_BYTES as u64,
-            )?;
+            file.write_all_at(&[9; WRITE_BYTES], u64::from(number) % TAIL_BLOCKS * WRITE_BYTES as u64)?;
             file.sync_data()?;
             summary.took(started.elapsed().saturating_sub(due));
         }
@@ -133,10 +130,8 @@ pub(super) async fn beside_checkpoints(directory: &Path) -> anyhow::Result<Besid
         let page_read = time_of_reads(&databases[0])?;
         let stop = AtomicBool::new(false);
         let syncs = std::thread::scope(|scope| {
-            let checkpoints: Vec<_> = databases
-                .iter()
-                .map(|file| scope.spawn(|| checkpoints(file, &stop)))
-                .collect();
+            let checkpoints: Vec<_> =
+                databases.iter().map(|file| scope.spawn(|| checkpoints(file, &stop))).collect();
             let syncs = sync_for(&path.join("log"), BUSY_TIME, SYNC_PAUSE);
             stop.store(true, Ordering::Relaxed);
             for thread in checkpoints {
@@ -151,11 +146,7 @@ pub(super) async fn beside_checkpoints(directory: &Path) -> anyhow::Result<Besid
 
 /// A file of blocks, on disk and in the system's memory.
 fn database(path: &Path) -> anyhow::Result<File> {
-    let file = File::options()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .open(path)?;
+    let file = File::options().read(true).write(true).create_new(true).open(path)?;
     let many = vec![7; 256 * WRITE_BYTES];
     for at in 0..BLOCKS / 256 {
         file.write_all_at(&many, at * many.len() as u64)?;

@@ -60,9 +60,7 @@ pub async fn measure(path: PathBuf) -> anyhow::Result<HostStalls> {
                 .collect();
             let synced = sync_for(&path, TIME, Duration::ZERO);
             is_over.store(true, Ordering::Relaxed);
-            let stalls = sleepers
-                .into_iter()
-                .map(|core| core.join().expect("a calibration does not panic"));
+            let stalls = sleepers.into_iter().map(|core| core.join().expect("a calibration does not panic"));
             let stalls = stalls.collect::<anyhow::Result<Vec<_>>>();
             synced.and(stalls)
         })?;
@@ -107,11 +105,7 @@ pub struct LongestStalls {
 
 impl fmt::Display for LongestStalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "a probe waited up to {} us for a core and {} us for the disk",
-            self.core_us, self.disk_us
-        )
+        write!(f, "a probe waited up to {} us for a core and {} us for the disk", self.core_us, self.disk_us)
     }
 }
 

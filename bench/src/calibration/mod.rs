@@ -128,11 +128,7 @@ impl Calibration {
         let micros = |summary: &Summary, share| summary.quantile(share).as_micros() as u64;
         drop(null_server);
         let three = NullCluster::three().await?;
-        let asked = kv::run(
-            &three.channels[..1],
-            &lone_load(Work::Get { serializable: false }),
-        )
-        .await?;
+        let asked = kv::run(&three.channels[..1], &lone_load(Work::Get { serializable: false })).await?;
         let mut beside_p99s = Vec::new();
         for row in beside_rows {
             let summary = three.loaded_beside(row).await?;

@@ -39,14 +39,7 @@ pub struct ToolRow<'a> {
 
 /// One request after the other.
 pub(super) fn lone_load(work: Work) -> Load {
-    Load {
-        work,
-        clients: 1,
-        keys: 1_000_000,
-        value_bytes: 256,
-        rate: None,
-        length: Length::Time(TIME),
-    }
+    Load { work, clients: 1, keys: 1_000_000, value_bytes: 256, rate: None, length: Length::Time(TIME) }
 }
 
 /// Servers that do nothing, each in a process of its own, as servers are.
@@ -85,24 +78,14 @@ impl NullCluster {
                 Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         };
-        Ok(Self {
-            endpoints,
-            channels,
-            _servers: servers,
-        })
+        Ok(Self { endpoints, channels, _servers: servers })
     }
 
     /// One client, and a thousand.
     pub(super) async fn loaded(&self) -> anyhow::Result<(Summary, Summary)> {
         let lone = lone_load(Work::Put);
-        let load = Load {
-            clients: 1000,
-            ..lone.clone()
-        };
-        Ok((
-            kv::run(&self.channels[..1], &lone).await?,
-            kv::run(&self.channels, &load).await?,
-        ))
+        let load = Load { clients: 1000, ..lone.clone() };
+        Ok((kv::run(&self.channels[..1], &lone).await?, kv::run(&self.channels, &load).await?))
     }
 
     /// The row's load beside its other one.

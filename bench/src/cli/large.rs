@@ -13,11 +13,7 @@ pub(super) fn command() -> Command {
     Command::new("large")
         .about("Measure maintenance, large deletions, restarts and recoveries on one large member")
         .args([
-            flag(
-                "server",
-                "BINARY",
-                "Kelson or etcd [default: kelson in this program's directory]",
-            ),
+            flag("server", "BINARY", "Kelson or etcd [default: kelson in this program's directory]"),
             flag("keys", "N", "Keys to load").default_value("1000000"),
             flag("value-bytes", "N", "Size of each value").default_value("1000"),
             flag(
@@ -26,30 +22,13 @@ pub(super) fn command() -> Command {
                 "Steps to run; each loads the data that it needs. `cold` selects all steps after a reboot",
             )
             .default_value(default_of(&Step::DEFAULT.map(Step::name))),
-            flag(
-                "stall-seconds",
-                "N",
-                "Time without progress after which a step fails",
-            )
-            .default_value("120"),
-            flag(
-                "settle-seconds",
-                "N",
-                "Longest wait for an idle member, before and after a step",
-            )
-            .default_value("10"),
-            flag(
-                "cold-gib",
-                "N",
-                "Size of the Kubernetes objects of the cold steps, in GiB",
-            )
-            .default_value("2"),
-            flag(
-                "cold-objects",
-                "PATH",
-                "History that has those objects, compressed with xz",
-            )
-            .default_value("bench/data/k8s-history.jsonl.xz"),
+            flag("stall-seconds", "N", "Time without progress after which a step fails").default_value("120"),
+            flag("settle-seconds", "N", "Longest wait for an idle member, before and after a step")
+                .default_value("10"),
+            flag("cold-gib", "N", "Size of the Kubernetes objects of the cold steps, in GiB")
+                .default_value("2"),
+            flag("cold-objects", "PATH", "History that has those objects, compressed with xz")
+                .default_value("bench/data/k8s-history.jsonl.xz"),
             flag(
                 "cold-memory-mib",
                 "N",
@@ -62,9 +41,7 @@ pub(super) fn command() -> Command {
 
 pub(super) fn plan(flags: Flags<'_>) -> anyhow::Result<Plan> {
     let plan = Plan {
-        server: flags
-            .optional("server")?
-            .map_or_else(binary::sibling_server, Ok)?,
+        server: flags.optional("server")?.map_or_else(binary::sibling_server, Ok)?,
         keys: flags.value("keys")?,
         value_bytes: flags.value("value-bytes")?,
         steps: steps(flags)?,
@@ -81,10 +58,7 @@ pub(super) fn plan(flags: Flags<'_>) -> anyhow::Result<Plan> {
         directory: flags.value("dir")?,
     };
     ensure!(plan.keys >= KEYS_MIN, "--keys must be at least {KEYS_MIN}");
-    ensure!(
-        plan.value_bytes <= VALUE_BYTES_MAX,
-        "--value-bytes must be at most {VALUE_BYTES_MAX}"
-    );
+    ensure!(plan.value_bytes <= VALUE_BYTES_MAX, "--value-bytes must be at most {VALUE_BYTES_MAX}");
     ensure!(!plan.stall.is_zero(), "--stall-seconds must be greater than 0");
     ensure!(plan.cold.bytes > 0, "--cold-gib must be greater than 0");
     ensure!(

@@ -24,45 +24,21 @@ use crate::workload::kv::{Length, Load, Work};
 
 /// A subcommand with its settings.
 pub enum Subcommand {
-    Build {
-        directory: PathBuf,
-        falls_back: bool,
-        is_static: bool,
-    },
-    Everything {
-        plan: compare::Plan,
-        time: Duration,
-    },
-    Load {
-        endpoints: Vec<String>,
-        connections: usize,
-        load: Load,
-    },
+    Build { directory: PathBuf, falls_back: bool, is_static: bool },
+    Everything { plan: compare::Plan, time: Duration },
+    Load { endpoints: Vec<String>, connections: usize, load: Load },
     Compare(compare::Plan),
     CompareSimultaneously(compare::Plan),
     Growth(growth::Plan),
-    Sweep {
-        servers: Vec<String>,
-        rates: Vec<u64>,
-        seconds: u64,
-        runs: usize,
-        directory: PathBuf,
-    },
+    Sweep { servers: Vec<String>, rates: Vec<u64>, seconds: u64, runs: usize, directory: PathBuf },
     Kubernetes(kubernetes::Plan),
     History(history::Plan),
     Soak(soak::Plan),
     Count(count::Plan),
     Waits(waits::Plan),
     Large(crate::suite::large::Plan),
-    NullServer {
-        port: u16,
-        asked: Option<u16>,
-    },
-    ServeVolume {
-        spec: VolumeSpec,
-        bytes: u64,
-        mount_point: PathBuf,
-    },
+    NullServer { port: u16, asked: Option<u16> },
+    ServeVolume { spec: VolumeSpec, bytes: u64, mount_point: PathBuf },
 }
 
 impl Subcommand {
@@ -93,10 +69,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
             falls_back: flags.value("fall-back")?,
             is_static: flags.value("static")?,
         },
-        "everything" => Subcommand::Everything {
-            time: flags.minutes()?,
-            plan: everything_plan(flags)?,
-        },
+        "everything" => Subcommand::Everything { time: flags.minutes()?, plan: everything_plan(flags)? },
         "load" => load(flags)?,
         "compare" => {
             let plan = compare::Plan {
@@ -125,9 +98,7 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
         }),
         "soak" => Subcommand::Soak(soak_plan(flags)?),
         "count" => Subcommand::Count(count::Plan {
-            server: flags
-                .optional("server")?
-                .map_or_else(binary::sibling_server, Ok)?,
+            server: flags.optional("server")?.map_or_else(binary::sibling_server, Ok)?,
             recorded: flags.value("file")?,
             records: flags.value("record")?,
             only: flags.optional("only")?,
@@ -145,17 +116,11 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> an
 }
 
 fn command() -> Command {
-    let null_server = Command::new("nothing")
-        .about("Run the null server that the calibration measures")
-        .hide(true)
-        .args([
+    let null_server =
+        Command::new("nothing").about("Run the null server that the calibration measures").hide(true).args([
             flag("port", "PORT", "Port to listen on, at 127.0.0.1").default_value("0"),
-            flag(
-                "asked",
-                "PORT",
-                "Null server to call before each Range response; 0 for none",
-            )
-            .default_value("0"),
+            flag("asked", "PORT", "Null server to call before each Range response; 0 for none")
+                .default_value("0"),
         ]);
     Command::new("kelson-bench")
         .about("Load generator and benchmark suite for servers of the etcd v3 API")
@@ -185,12 +150,8 @@ fn build_command() -> Command {
         .about("Build the server with profile-guided optimization (PGO); needs llvm-profdata")
         .arg(flag("dir", "PATH", "Directory for the builds and the profile").default_value("target/profiled"))
         .arg(
-            flag(
-                "fall-back",
-                "BOOL",
-                "Without llvm-profdata, warn and build without a profile",
-            )
-            .default_value("false"),
+            flag("fall-back", "BOOL", "Without llvm-profdata, warn and build without a profile")
+                .default_value("false"),
         )
         .arg(flag("static", "BOOL", "Link the C library statically").default_value("false"))
 }
@@ -199,23 +160,11 @@ fn everything_command() -> Command {
     Command::new("everything")
         .about("Run compare, sweep and growth for two servers, and write one report")
         .args([
-            flag(
-                "a",
-                "BINARY",
-                "Server under test [default: kelson in this program's directory]",
-            ),
+            flag("a", "BINARY", "Server under test [default: kelson in this program's directory]"),
             flag("b", "BINARY", "Baseline server [default: etcd on PATH]"),
-            flag(
-                "tool",
-                "BINARY",
-                "etcd's benchmark tool [default: benchmark on PATH, if present]",
-            ),
-            flag(
-                "minutes",
-                "N",
-                "Time budget; limits only how far the baseline's history grows",
-            )
-            .default_value("50"),
+            flag("tool", "BINARY", "etcd's benchmark tool [default: benchmark on PATH, if present]"),
+            flag("minutes", "N", "Time budget; limits only how far the baseline's history grows")
+                .default_value("50"),
         ])
         .args(compare_flags())
 }
@@ -235,38 +184,18 @@ fn everything_plan(flags: Flags<'_>) -> anyhow::Result<compare::Plan> {
 }
 
 fn load_command() -> Command {
-    Command::new("load")
-        .about("Run one workload against running endpoints")
-        .args([
-            flag("endpoints", "HOST:PORT,...", "Client addresses, without TLS").required(true),
-            flag(
-                "work",
-                "WORK",
-                "One of put, get, get-serializable, txn, stm, keepalive, node-leases, mixed",
-            )
+    Command::new("load").about("Run one workload against running endpoints").args([
+        flag("endpoints", "HOST:PORT,...", "Client addresses, without TLS").required(true),
+        flag("work", "WORK", "One of put, get, get-serializable, txn, stm, keepalive, node-leases, mixed")
             .default_value("put"),
-            flag("seconds", "N", "Duration of the run").default_value("10"),
-            flag(
-                "rate",
-                "N",
-                "Requests per second over all clients; 0 for a closed loop",
-            )
-            .default_value("0"),
-            flag(
-                "clients",
-                "N",
-                "Concurrent clients, each with one request in flight",
-            )
-            .default_value("64"),
-            flag(
-                "connections",
-                "N",
-                "Connections in total [default: one per endpoint]",
-            ),
-            flag("keys", "N", "Size of the key space").default_value("1000000"),
-            flag("value-bytes", "N", "Size of each value").default_value("256"),
-            flag("txn-puts", "N", "Puts per transaction, for --work txn").default_value("10"),
-        ])
+        flag("seconds", "N", "Duration of the run").default_value("10"),
+        flag("rate", "N", "Requests per second over all clients; 0 for a closed loop").default_value("0"),
+        flag("clients", "N", "Concurrent clients, each with one request in flight").default_value("64"),
+        flag("connections", "N", "Connections in total [default: one per endpoint]"),
+        flag("keys", "N", "Size of the key space").default_value("1000000"),
+        flag("value-bytes", "N", "Size of each value").default_value("256"),
+        flag("txn-puts", "N", "Puts per transaction, for --work txn").default_value("10"),
+    ])
 }
 
 fn load(flags: Flags<'_>) -> anyhow::Result<Subcommand> {
@@ -376,25 +305,13 @@ fn growth_command() -> Command {
             flag("of", "keys|revisions", "What grows").default_value("keys"),
             flag("keys", "N", "Keys that are rewritten, for --of revisions")
                 .default_value(default_of(&[growth::HISTORY_KEYS])),
-            flag(
-                "sizes",
-                "N,...",
-                "Numbers of keys or revisions to measure at, ascending",
-            )
-            .default_value(default_of(&growth::SIZES)),
+            flag("sizes", "N,...", "Numbers of keys or revisions to measure at, ascending")
+                .default_value(default_of(&growth::SIZES)),
             flag("value-bytes", "N", "Size of each value").default_value(default_of(&[growth::VALUE_BYTES])),
-            flag(
-                "pairs",
-                "N",
-                "Put runs per size, each paired with one at the first size",
-            )
-            .default_value(default_of(&[growth::PAIRS])),
-            flag(
-                "minutes",
-                "N",
-                "Time budget; every server but the first skips sizes that exceed it",
-            )
-            .default_value("60"),
+            flag("pairs", "N", "Put runs per size, each paired with one at the first size")
+                .default_value(default_of(&[growth::PAIRS])),
+            flag("minutes", "N", "Time budget; every server but the first skips sizes that exceed it")
+                .default_value("60"),
             flag("dir", "PATH", "Directory for the plots").default_value(DIRECTORY),
         ])
 }
@@ -487,14 +404,8 @@ fn kubernetes_plan(flags: Flags<'_>) -> anyhow::Result<kubernetes::Plan> {
         plan.members > 0 && plan.nodes > 0 && plan.pods_per_second > 0.0,
         "--members, --nodes and --pods-per-second must be greater than 0"
     );
-    anyhow::ensure!(
-        plan.members >= 3 || !plan.maintenance,
-        "--maintenance needs at least 3 members"
-    );
-    anyhow::ensure!(
-        !plan.compaction.is_zero(),
-        "--compaction-seconds must be greater than 0"
-    );
+    anyhow::ensure!(plan.members >= 3 || !plan.maintenance, "--maintenance needs at least 3 members");
+    anyhow::ensure!(!plan.compaction.is_zero(), "--compaction-seconds must be greater than 0");
     Ok(plan)
 }
 
@@ -514,19 +425,11 @@ fn soak_command() -> Command {
         .args([
             server_flag(),
             flag("minutes", "N", "Duration of the sustained load, per server").default_value("30"),
-            flag(
-                "share",
-                "FRACTION",
-                "Load as a fraction of the highest sustainable rate",
-            )
-            .default_value("0.8"),
+            flag("share", "FRACTION", "Load as a fraction of the highest sustainable rate")
+                .default_value("0.8"),
             flag("rate", "N", "Puts per second; 0 derives the rate from --share").default_value("0"),
-            flag(
-                "paired-minutes",
-                "N",
-                "Load per cluster in the final aged-to-fresh comparison; 0 skips it",
-            )
-            .default_value("8"),
+            flag("paired-minutes", "N", "Load per cluster in the final aged-to-fresh comparison; 0 skips it")
+                .default_value("8"),
             directory_flag(),
         ])
 }
@@ -592,22 +495,13 @@ fn flag(name: &'static str, value_name: &'static str, help: &'static str) -> Arg
 }
 
 fn server_flag() -> Arg {
-    flag(
-        "server",
-        "BINARY",
-        "Server to measure; repeat the flag for several",
-    )
-    .action(ArgAction::Append)
-    .required(true)
+    flag("server", "BINARY", "Server to measure; repeat the flag for several")
+        .action(ArgAction::Append)
+        .required(true)
 }
 
 fn directory_flag() -> Arg {
-    flag(
-        "dir",
-        "PATH",
-        "Directory for the members' data and any output files",
-    )
-    .default_value(DIRECTORY)
+    flag("dir", "PATH", "Directory for the members' data and any output files").default_value(DIRECTORY)
 }
 
 /// Formats constants as a comma-separated default value. The string is leaked because clap, without its
@@ -642,12 +536,7 @@ impl<'a> Flags<'a> {
     }
 
     fn servers(self) -> Vec<String> {
-        self.0
-            .get_many::<String>("server")
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect()
+        self.0.get_many::<String>("server").into_iter().flatten().cloned().collect()
     }
 
     fn seconds(self, name: &str) -> anyhow::Result<Duration> {
@@ -670,8 +559,7 @@ impl<'a> Flags<'a> {
 }
 
 fn parse_value<T: FromStr<Err: Display>>(name: &str, text: &str) -> anyhow::Result<T> {
-    text.parse()
-        .map_err(|error| anyhow::anyhow!("invalid value {text:?} for --{name}: {error}"))
+    text.parse().map_err(|error| anyhow::anyhow!("invalid value {text:?} for --{name}: {error}"))
 }
 
 #[cfg(test)]

@@ -38,21 +38,12 @@ fn the_definition_passes_the_checks_of_clap() {
 
 #[test]
 fn build_has_its_own_default_directory() {
-    parsed!(
-        Subcommand::Build {
-            directory,
-            falls_back,
-            is_static
-        } = "build"
-    );
+    parsed!(Subcommand::Build { directory, falls_back, is_static } = "build");
     assert!(!falls_back && !is_static);
     assert_eq!(directory, Path::new("target/profiled"));
     parsed!(
-        Subcommand::Build {
-            directory,
-            falls_back,
-            is_static
-        } = "build --dir d --fall-back true --static true"
+        Subcommand::Build { directory, falls_back, is_static } =
+            "build --dir d --fall-back true --static true"
     );
     assert!(falls_back && is_static);
     assert_eq!(directory, Path::new("d"));
@@ -61,39 +52,18 @@ fn build_has_its_own_default_directory() {
 #[test]
 fn load_defaults_to_closed_loop_puts_with_one_connection_per_endpoint() {
     let line = "load --endpoints a:1,b:2";
-    parsed!(
-        Subcommand::Load {
-            endpoints,
-            connections,
-            load
-        } = line
-    );
+    parsed!(Subcommand::Load { endpoints, connections, load } = line);
     assert_eq!(endpoints, ["a:1", "b:2"]);
-    assert_eq!(
-        (connections, load.clients, load.keys, load.value_bytes),
-        (2, 64, 1_000_000, 256)
-    );
-    assert_eq!(
-        (load.work, load.rate, load.length),
-        (Work::Put, None, Length::Time(secs(10)))
-    );
+    assert_eq!((connections, load.clients, load.keys, load.value_bytes), (2, 64, 1_000_000, 256));
+    assert_eq!((load.work, load.rate, load.length), (Work::Put, None, Length::Time(secs(10))));
 }
 
 #[test]
 fn load_takes_all_its_flags() {
     let line = "load --endpoints a:1 --work txn --txn-puts 2 --seconds 3 --rate 4.5 --clients 5 \
                 --connections 6 --keys 7 --value-bytes 8";
-    parsed!(
-        Subcommand::Load {
-            connections,
-            load,
-            ..
-        } = line
-    );
-    assert_eq!(
-        (connections, load.clients, load.keys, load.value_bytes),
-        (6, 5, 7, 8)
-    );
+    parsed!(Subcommand::Load { connections, load, .. } = line);
+    assert_eq!((connections, load.clients, load.keys, load.value_bytes), (6, 5, 7, 8));
     assert_eq!(load.work, Work::Txn { puts: 2 });
     assert_eq!((load.rate, load.length), (Some(4.5), Length::Time(secs(3))));
 }
@@ -115,14 +85,7 @@ fn four_subcommands_take_a_volume() {
         "large --server x",
         "waits",
     ] {
-        let volume = |flags| {
-            Some(
-                parse_line(&format!("{command}{flags}"))
-                    .unwrap()
-                    .volume()?
-                    .to_string(),
-            )
-        };
+        let volume = |flags| Some(parse_line(&format!("{command}{flags}")).unwrap().volume()?.to_string());
         assert_eq!(volume(""), None);
         assert_eq!(
             volume(" --volume gp3").unwrap(),
@@ -143,14 +106,8 @@ fn large_runs_the_cold_steps_only_if_asked() {
         Subcommand::Large(plan) = "large --server x --steps join,cold --cold-gib 0.5 --cold-memory-mib 64"
     );
     let names = Vec::from_iter(plan.steps.iter().map(|step| step.name()));
-    assert_eq!(
-        names.join(" "),
-        "join cold-list cold-page cold-watch cold-snapshot cold-compact"
-    );
-    assert_eq!(
-        (plan.cold.bytes, plan.cold.memory_bytes),
-        (512 << 20, Some(64 << 20))
-    );
+    assert_eq!(names.join(" "), "join cold-list cold-page cold-watch cold-snapshot cold-compact");
+    assert_eq!((plan.cold.bytes, plan.cold.memory_bytes), (512 << 20, Some(64 << 20)));
 }
 
 #[test]
@@ -175,10 +132,7 @@ fn every_workload_has_a_name() {
 fn compare_defaults_to_all_rows_without_the_etcd_tool() {
     parsed!(Subcommand::Compare(plan) = "compare --a x --b y");
     assert_eq!([plan.a, plan.b], ["x", "y"]);
-    assert_eq!(
-        (plan.pairs, plan.heavy_pairs, plan.seconds, plan.scale),
-        (5, 1, 3, 1.0)
-    );
+    assert_eq!((plan.pairs, plan.heavy_pairs, plan.seconds, plan.scale), (5, 1, 3, 1.0));
     assert!(plan.tool.is_none() && plan.rows.is_empty() && !plan.is_abridged && !plan.mutual_tls);
     assert_eq!(plan.directory, Path::new("target/bench"));
 }
@@ -190,16 +144,10 @@ fn compare_and_everything_take_the_same_flags() {
     let lines = ["compare", "everything"].map(|name| format!("{name} {flags}"));
     parsed!(Subcommand::Compare(compare) = &lines[0]);
     parsed!(Subcommand::Everything { plan, time } = &lines[1]);
-    assert_eq!(
-        (compare.is_abridged, plan.is_abridged, time),
-        (false, true, secs(3000))
-    );
+    assert_eq!((compare.is_abridged, plan.is_abridged, time), (false, true, secs(3000)));
     for plan in [compare, plan] {
         assert_eq!([plan.a, plan.b], ["x", "y"]);
-        assert_eq!(
-            (plan.pairs, plan.heavy_pairs, plan.seconds, plan.scale),
-            (2, 3, 4, 0.5)
-        );
+        assert_eq!((plan.pairs, plan.heavy_pairs, plan.seconds, plan.scale), (2, 3, 4, 0.5));
         assert_eq!(plan.rows, ["P1", "P5"]);
         assert!(plan.mutual_tls);
         assert_eq!((plan.tool, plan.directory), (Some("t".into()), "d".into()));
@@ -236,69 +184,37 @@ fn growth_takes_all_its_flags() {
 #[test]
 fn sweep_has_defaults_and_flags() {
     let line = "sweep --server x";
-    parsed!(
-        Subcommand::Sweep {
-            rates,
-            seconds,
-            directory,
-            ..
-        } = line
-    );
+    parsed!(Subcommand::Sweep { rates, seconds, directory, .. } = line);
     assert_eq!(rates, sweep::RATES);
     assert_eq!((seconds, directory), (10, "target/bench".into()));
     let line = "sweep --server x --rates 1,2 --seconds 3 --dir d";
-    parsed!(
-        Subcommand::Sweep {
-            rates,
-            seconds,
-            directory,
-            ..
-        } = line
-    );
+    parsed!(Subcommand::Sweep { rates, seconds, directory, .. } = line);
     assert_eq!((rates, seconds, directory), (vec![1, 2], 3, "d".into()));
 }
 
 #[test]
 fn k8s_has_defaults_and_flags() {
     parsed!(Subcommand::Kubernetes(plan) = "k8s --server x");
-    assert_eq!(
-        (plan.nodes, plan.pods, plan.pods_per_second),
-        (5000, 150_000, 100.0)
-    );
-    assert_eq!(
-        [plan.time, plan.event_ttl, plan.compaction],
-        [600, 120, 300].map(secs)
-    );
+    assert_eq!((plan.nodes, plan.pods, plan.pods_per_second), (5000, 150_000, 100.0));
+    assert_eq!([plan.time, plan.event_ttl, plan.compaction], [600, 120, 300].map(secs));
     assert_eq!(plan.directory, Path::new("target/bench"));
     let line = "k8s --server x --nodes 1 --pods 2 --pods-per-second 0.5 --minutes 3 --event-ttl 4 \
                 --compaction-seconds 5 --dir d --members 1 --preload-gib 0.5 --backup true --restart true";
     parsed!(Subcommand::Kubernetes(plan) = line);
-    assert_eq!(
-        (plan.members, plan.preload_bytes, plan.backup, plan.restart),
-        (1, 1 << 29, true, true)
-    );
+    assert_eq!((plan.members, plan.preload_bytes, plan.backup, plan.restart), (1, 1 << 29, true, true));
     assert_eq!((plan.nodes, plan.pods, plan.pods_per_second), (1, 2, 0.5));
-    assert_eq!(
-        [plan.time, plan.event_ttl, plan.compaction],
-        [180, 4, 5].map(secs)
-    );
+    assert_eq!([plan.time, plan.event_ttl, plan.compaction], [180, 4, 5].map(secs));
     assert_eq!(plan.directory, Path::new("d"));
 }
 
 #[test]
 fn soak_has_defaults_and_flags() {
     parsed!(Subcommand::Soak(plan) = "soak --server x");
-    assert_eq!(
-        (plan.time, plan.share, plan.rate, plan.paired_minutes),
-        (secs(1800), 0.8, None, 8)
-    );
+    assert_eq!((plan.time, plan.share, plan.rate, plan.paired_minutes), (secs(1800), 0.8, None, 8));
     assert_eq!(plan.directory, Path::new("target/bench"));
     let line = "soak --server x --minutes 1 --share 0.5 --rate 2 --paired-minutes 0 --dir d";
     parsed!(Subcommand::Soak(plan) = line);
-    assert_eq!(
-        (plan.time, plan.share, plan.rate, plan.paired_minutes),
-        (secs(60), 0.5, Some(2.0), 0)
-    );
+    assert_eq!((plan.time, plan.share, plan.rate, plan.paired_minutes), (secs(60), 0.5, Some(2.0), 0));
     assert_eq!(plan.directory, Path::new("d"));
 }
 
@@ -309,10 +225,7 @@ fn waits_runs_all_rows_unless_some_are_named() {
     assert_eq!((plan.kelson, plan.etcd), (None, None));
     parsed!(Subcommand::Waits(plan) = "waits --a k --b e --only watch:,HashKV --list true --dir d");
     assert_eq!(plan.only, ["watch:", "HashKV"]);
-    assert_eq!(
-        (plan.kelson.as_deref(), plan.etcd.as_deref()),
-        (Some("k"), Some("e"))
-    );
+    assert_eq!((plan.kelson.as_deref(), plan.etcd.as_deref()), (Some("k"), Some("e")));
     assert!(plan.lists && plan.directory == Path::new("d"));
 }
 
@@ -389,10 +302,7 @@ fn an_error_names_what_is_wrong() {
         ("large --server x --steps join,bogus", "old-page"),
         ("large --server x --stall-seconds 0", "--stall-seconds"),
         ("large --server x --steps cold --cold-gib 0", "--cold-gib"),
-        (
-            "large --server x --steps cold --cold-memory-mib 0",
-            "--cold-memory-mib",
-        ),
+        ("large --server x --steps cold --cold-memory-mib 0", "--cold-memory-mib"),
         ("large --server x --cold-memory-mib 512", "a cold step"),
         ("k8s --server x --volume gp2", "gp3, small or"),
         ("waits --volume gp3 --volume-fs zfs", "ext4 and xfs"),

@@ -14,25 +14,15 @@ pub(super) fn flags() -> [Arg; 2] {
             "gp3|small|LATENCY_US,IOPS,MIB_PER_S",
             "Give each member an emulated cloud volume; needs root",
         ),
-        flag(
-            "volume-fs",
-            "ext4|xfs",
-            "File system of the volumes [default: ext4]",
-        ),
+        flag("volume-fs", "ext4|xfs", "File system of the volumes [default: ext4]"),
     ]
 }
 
 /// Returns `None` without `--volume`.
 pub(super) fn spec(flags: Flags<'_>) -> anyhow::Result<Option<VolumeSpec>> {
     let (limits, file_system) = (flags.optional("volume")?, flags.optional("volume-fs")?);
-    ensure!(
-        limits.is_some() || file_system.is_none(),
-        "--volume-fs needs --volume"
-    );
-    Ok(limits.map(|limits| VolumeSpec {
-        limits,
-        file_system: file_system.unwrap_or(FileSystem::Ext4),
-    }))
+    ensure!(limits.is_some() || file_system.is_none(), "--volume-fs needs --volume");
+    Ok(limits.map(|limits| VolumeSpec { limits, file_system: file_system.unwrap_or(FileSystem::Ext4) }))
 }
 
 pub(super) fn serve_command() -> Command {

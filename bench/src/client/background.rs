@@ -18,9 +18,7 @@ impl<T: Send + 'static> Background<T> {
     pub(crate) fn start(work: impl AsyncFnOnce(Stop) -> anyhow::Result<T> + Send + 'static) -> Self {
         let (stop, stopped) = oneshot::channel();
         let thread = tokio::task::spawn_blocking(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(work(stopped))
         });
         Self { stop, thread }

@@ -42,11 +42,7 @@ impl Balancer {
         let channels: Vec<_> = channels.map(|channel| Arc::new(Mutex::new(channel))).collect();
         let slots = channels.iter().zip(endpoints.iter().cycle());
         let dialers = slots.map(|(slot, endpoint)| redial(Arc::clone(slot), endpoint.clone()));
-        Ok(Self {
-            _dialers: dialers.collect(),
-            channels,
-            turn: AtomicUsize::new(0),
-        })
+        Ok(Self { _dialers: dialers.collect(), channels, turn: AtomicUsize::new(0) })
     }
 
     /// Runs `attempt` on the next open connection, and again on the following ones as far as `effect` allows.
@@ -95,11 +91,9 @@ async fn redial(slot: Arc<Mutex<Channel>>, endpoint: String) {
 pub fn is_retried(status: &Status, effect: Effect) -> bool {
     let transport = status.source();
     // HTTP/2 guarantees that these streams were not processed (RFC 9113, section 8.7).
-    let was_refused = transport
-        .and_then(|error| error.downcast_ref::<h2::Error>())
-        .is_some_and(|error| {
-            error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
-        });
+    let was_refused = transport.and_then(|error| error.downcast_ref::<h2::Error>()).is_some_and(|error| {
+        error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+    });
     let is_unavailable = transport.is_some() || status.code() == Code::Unavailable;
     was_refused
         || status.message() == "etcdserver: rpc not supported for learner"
@@ -117,10 +111,7 @@ mod tests {
             [Effect::Repeatable, Effect::AtMostOnce].map(|effect| is_retried(status, effect))
         };
         assert_eq!(retried(&lost), [true, false]);
-        assert_eq!(
-            retried(&Status::unavailable("etcdserver: server stopped")),
-            [true, false]
-        );
+        assert_eq!(retried(&Status::unavailable("etcdserver: server stopped")), [true, false]);
         let learner = Status::failed_precondition("etcdserver: rpc not supported for learner");
         assert_eq!(retried(&learner), [true, true]);
         assert_eq!(retried(&Status::permission_denied("")), [false, false]);

@@ -87,11 +87,7 @@ impl Channel {
 
     /// Whether the connection takes new calls: it is not lost, and the server has not sent GOAWAY.
     pub(super) fn is_open(&self) -> bool {
-        let ready = self
-            .0
-            .sender
-            .lock()
-            .poll_ready(&mut Context::from_waker(Waker::noop()));
+        let ready = self.0.sender.lock().poll_ready(&mut Context::from_waker(Waker::noop()));
         !matches!(ready, Poll::Ready(Err(_)))
     }
 }
@@ -127,20 +123,12 @@ impl Shared {
         head.uri = Uri::from_parts(uri)?;
         let mut sender = self.sender().await?;
         let (response, stream) = sender.send_request(Request::from_parts(head, ()), false)?;
-        let mut sending = Sending {
-            body,
-            stream,
-            held: None,
-        };
+        let mut sending = Sending { body, stream, held: None };
         let sent = poll_fn(|cx| Poll::Ready(Pin::new(&mut sending).poll(cx))).await;
         if sent.is_pending() {
             self.tasks.lock().spawn(sending);
         }
-        Ok(response.await?.map(|stream| Reply {
-            stream,
-            has_data: true,
-            _channel: self,
-        }))
+        Ok(response.await?.map(|stream| Reply { stream, has_data: true, _channel: self }))
     }
 }
 
@@ -270,11 +258,7 @@ struct Gathered<S> {
 
 impl<S: AsyncWrite + Unpin> Gathered<S> {
     fn new(stream: S) -> Self {
-        Self {
-            stream,
-            held: Vec::new(),
-            is_due: false,
-        }
+        Self { stream, held: Vec::new(), is_due: false }
     }
 
     fn poll_held(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -436,11 +420,7 @@ mod tests {
                 assert!(Pin::new(&mut near).poll_write(cx, frame).is_ready());
                 assert!(Pin::new(&mut near).poll_flush(cx).is_ready());
             }
-            assert!(
-                Pin::new(&mut far)
-                    .poll_read(cx, &mut ReadBuf::new(&mut read))
-                    .is_pending()
-            );
+            assert!(Pin::new(&mut far).poll_read(cx, &mut ReadBuf::new(&mut read)).is_pending());
             Poll::Pending
         })
         .await;

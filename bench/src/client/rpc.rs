@@ -15,10 +15,7 @@ use super::connection::Channel;
 
 /// The present revision.
 pub async fn revision(channel: &Channel) -> anyhow::Result<i64> {
-    let probe = RangeRequest {
-        key: "bench".into(),
-        ..RangeRequest::default()
-    };
+    let probe = RangeRequest { key: "bench".into(), ..RangeRequest::default() };
     let reply = KvClient::new(channel.clone()).range(probe).await?.into_inner();
     Ok(reply.header.context("a reply without a header")?.revision)
 }
@@ -30,10 +27,7 @@ pub async fn compact_everything(channel: &Channel) -> anyhow::Result<()> {
 
 /// Compacts at `revision` and returns when the server has answered.
 pub async fn compact(channel: &Channel, revision: i64) -> anyhow::Result<()> {
-    let request = CompactionRequest {
-        revision,
-        physical: false,
-    };
+    let request = CompactionRequest { revision, physical: false };
     KvClient::new(channel.clone()).compact(request).await?;
     Ok(())
 }
@@ -52,9 +46,7 @@ pub async fn backup(channel: &Channel) -> anyhow::Result<u64> {
 /// Enables auth. `user` gets the root role, as kube-apiserver's user must in order to compact.
 pub async fn enable_auth(channel: &Channel, user: &str) -> anyhow::Result<()> {
     let mut client = AuthClient::new(channel.clone());
-    client
-        .role_add(AuthRoleAddRequest { name: "root".into() })
-        .await?;
+    client.role_add(AuthRoleAddRequest { name: "root".into() }).await?;
     for name in ["root", user] {
         let add = AuthUserAddRequest {
             name: name.into(),
@@ -62,10 +54,7 @@ pub async fn enable_auth(channel: &Channel, user: &str) -> anyhow::Result<()> {
             ..AuthUserAddRequest::default()
         };
         client.user_add(add).await?;
-        let grant = AuthUserGrantRoleRequest {
-            user: name.into(),
-            role: "root".into(),
-        };
+        let grant = AuthUserGrantRoleRequest { user: name.into(), role: "root".into() };
         client.user_grant_role(grant).await?;
     }
     client.auth_enable(AuthEnableRequest {}).await?;

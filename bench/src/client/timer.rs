@@ -23,10 +23,7 @@ pub struct Timer {
 impl Timer {
     /// A timer of the runtime that this is called in; fails if the process has too many files open.
     pub fn new() -> anyhow::Result<Self> {
-        let file = timerfd_create(
-            TimerfdClockId::Monotonic,
-            TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
-        );
+        let file = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC);
         let file = file.context("no timer")?;
         // SAFETY: the descriptor is the `OwnedFd`'s own, which nobody closes or replaces before it is
         // dropped.

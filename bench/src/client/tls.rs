@@ -93,9 +93,6 @@ impl Credentials {
 
     /// Performs the client's handshake.
     pub async fn connect(&self, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
-        Ok(self
-            .connector
-            .connect(ServerName::try_from(HOST)?, stream)
-            .await?)
+        Ok(self.connector.connect(ServerName::try_from(HOST)?, stream).await?)
     }
 }

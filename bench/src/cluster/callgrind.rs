@@ -66,11 +66,8 @@ impl Cluster {
         for entry in std::fs::read_dir(self.directory.path())? {
             let path = entry?.path();
             let dumped = path.with_extension("");
-            if let Some((member, counts)) = self
-                .members
-                .iter()
-                .zip(&mut counts)
-                .find(|(member, _)| member.launch.profile() == dumped)
+            if let Some((member, counts)) =
+                self.members.iter().zip(&mut counts).find(|(member, _)| member.launch.profile() == dumped)
             {
                 *counts =
                     parse(&std::fs::read_to_string(&path)?).with_context(|| path.display().to_string())?;
@@ -79,10 +76,7 @@ impl Cluster {
                 profiles += 1;
             }
         }
-        anyhow::ensure!(
-            profiles == self.members.len(),
-            "callgrind wrote {profiles} profiles"
-        );
+        anyhow::ensure!(profiles == self.members.len(), "callgrind wrote {profiles} profiles");
         Ok(counts)
     }
 }
@@ -91,10 +85,7 @@ impl Cluster {
 fn parse(profile: &str) -> anyhow::Result<Counts> {
     let words = |label| {
         let line = profile.lines().find_map(|line| line.strip_prefix(label));
-        Ok::<_, anyhow::Error>(
-            line.with_context(|| format!("no line {label:?}"))?
-                .split_whitespace(),
-        )
+        Ok::<_, anyhow::Error>(line.with_context(|| format!("no line {label:?}"))?.split_whitespace())
     };
     let total = |event: &str| {
         let column = words("events:")?.position(|name| name == event);
@@ -133,12 +124,7 @@ mod tests {
         let profile = "events: Ir sysCount sysTime\nfn=a\ncfn=_rjem_malloc\ncalls=3 0 \n0 60\ncfn=b\ncalls=9 0 \n0 70\n\
                        fn=b\ncfn=_rjem_rallocx'2\ncalls=2 0 \n0 50\ncfn=clock_gettime@@GLIBC_2.17\ncalls=4 0 \n0 40 4\n\
                        totals: 900 11\n";
-        let expected = Counts {
-            instructions: 900.0,
-            allocations: 5.0,
-            system_calls: 7.0,
-            wake_ups: 0.0,
-        };
+        let expected = Counts { instructions: 900.0, allocations: 5.0, system_calls: 7.0, wake_ups: 0.0 };
         assert_eq!(parse(profile).unwrap(), expected);
         parse("events: Ir\ntotals: 900\n").unwrap_err();
     }

@@ -11,10 +11,8 @@ use tokio::time::Instant;
 /// Between two looks at the metrics of all members: a checkpoint ends at most so long before it is seen.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Kelson's checkpoints; etcd makes one with each commit.
-const FAMILIES: [&str; 2] = [
-    "kelson_disk_checkpoint_duration_seconds",
-    "etcd_disk_backend_commit_duration_seconds",
-];
+const FAMILIES: [&str; 2] =
+    ["kelson_disk_checkpoint_duration_seconds", "etcd_disk_backend_commit_duration_seconds"];
 
 /// From when to when, in seconds since it was begun to look.
 pub type Span = (f64, f64);

@@ -30,9 +30,7 @@ impl DiskIo {
         let Ok(stat) = std::fs::read_to_string(&path) else {
             return Ok(None);
         };
-        Self::parse(&stat)
-            .map(Some)
-            .with_context(|| format!("cannot parse {path}"))
+        Self::parse(&stat).map(Some).with_context(|| format!("cannot parse {path}"))
     }
 
     /// Source of the fields' order: Linux's `Documentation/block/stat.rst`.
@@ -77,11 +75,7 @@ impl Add for DiskIo {
 impl fmt::Display for DiskIo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [read, written] = [self.read_bytes, self.written_bytes].map(mib);
-        write!(
-            f,
-            "{} reads ({read:.1} MiB), {} writes ({written:.1} MiB)",
-            self.reads, self.writes
-        )
+        write!(f, "{} reads ({read:.1} MiB), {} writes ({written:.1} MiB)", self.reads, self.writes)
     }
 }
 
@@ -100,10 +94,7 @@ mod tests {
         let after = DiskIo::parse("  13 4 2128 6   27 8 5280 8 0 9 9").unwrap();
         let io = after.since(before);
         assert_eq!(io.to_string(), "3 reads (1.0 MiB), 7 writes (2.5 MiB)");
-        assert_eq!(
-            (io + io).per_run(4).to_string(),
-            "2 reads (0.5 MiB), 4 writes (1.2 MiB)"
-        );
+        assert_eq!((io + io).per_run(4).to_string(), "2 reads (0.5 MiB), 4 writes (1.2 MiB)");
         assert_eq!(DiskIo::parse("10 1 80"), None);
     }
 }

@@ -50,10 +50,7 @@ impl Gauge {
     pub async fn footprint(&self) -> anyhow::Result<Footprint> {
         let metrics = self.metrics().await?;
         let metric = |name| metrics.sum(name).with_context(|| format!("no metric {name}"));
-        let (resident, descriptors) = (
-            metric("process_resident_memory_bytes")?,
-            metric("process_open_fds")?,
-        );
+        let (resident, descriptors) = (metric("process_resident_memory_bytes")?, metric("process_open_fds")?);
         let data = self.data.clone();
         // A busy disk must not delay the requests that are timed on this thread.
         let measure = move || {

@@ -44,11 +44,7 @@ pub(super) struct Ports {
 
 impl Ports {
     fn free(members: usize) -> anyhow::Result<Vec<Self>> {
-        let of_member = |ports: &[u16]| Self {
-            client: ports[0],
-            peer: ports[1],
-            metrics: ports[2],
-        };
+        let of_member = |ports: &[u16]| Self { client: ports[0], peer: ports[1], metrics: ports[2] };
         Ok(free_ports(3 * members)?.chunks(3).map(of_member).collect())
     }
 }
@@ -154,14 +150,8 @@ impl Launch {
             .args(["--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer])
             .args(["--quota-backend-bytes", &self.setup.quota_bytes.to_string()])
-            .arg(format!(
-                "--listen-metrics-urls=http://127.0.0.1:{}",
-                self.ports.metrics
-            ))
-            .args([
-                "--log-level",
-                if self.setup.keeps_logs { "info" } else { "error" },
-            ])
+            .arg(format!("--listen-metrics-urls=http://127.0.0.1:{}", self.ports.metrics))
+            .args(["--log-level", if self.setup.keeps_logs { "info" } else { "error" }])
             .envs(self.secrets.variables());
         if self.joins {
             command.args(["--initial-cluster-state", "existing"]);

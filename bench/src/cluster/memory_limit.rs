@@ -36,9 +36,7 @@ impl MemoryLimit {
         std::fs::create_dir(&directory)
             .with_context(|| format!("a memory limit needs root, to create {}", directory.display()))?;
         let cgroup = Self { directory };
-        cgroup
-            .write(limit, bytes)
-            .context("a memory limit needs the cgroups' memory controller")?;
+        cgroup.write(limit, bytes).context("a memory limit needs the cgroups' memory controller")?;
         // A kernel without swap has no such file.
         if cgroup.directory.join(swap).exists() {
             cgroup.write(swap, 0)?;
@@ -49,9 +47,7 @@ impl MemoryLimit {
     /// Makes the process of `command` enter the cgroup before it runs its program, so that all of its memory
     /// counts.
     pub(super) fn apply_to(&self, command: &mut Command) -> anyhow::Result<()> {
-        let mut processes = File::options()
-            .write(true)
-            .open(self.directory.join("cgroup.procs"))?;
+        let mut processes = File::options().write(true).open(self.directory.join("cgroup.procs"))?;
         // SAFETY: the closure only calls `write`, which is async-signal-safe. The id 0 means the writer.
         unsafe { command.pre_exec(move || processes.write_all(b"0")) };
         Ok(())
@@ -78,9 +74,5 @@ fn own_v1_cgroup() -> anyhow::Result<PathBuf> {
     let own = own.context("a memory limit needs the cgroups' memory controller")?;
     let directory = PathBuf::from(format!("{V1_ROOT}{}", own.pathname));
     // A container sees its own cgroup at the root.
-    Ok(if directory.is_dir() {
-        directory
-    } else {
-        V1_ROOT.into()
-    })
+    Ok(if directory.is_dir() { directory } else { V1_ROOT.into() })
 }

@@ -58,10 +58,7 @@ impl Cluster {
 
     /// Starts a cluster like [`Cluster::start`], with `setup`.
     pub async fn start_with(binary: &str, setup: Setup, parent: &Path) -> anyhow::Result<Self> {
-        anyhow::ensure!(
-            setup.mutual_tls || !setup.extras.auth,
-            "auth needs --mutual-tls true"
-        );
+        anyhow::ensure!(setup.mutual_tls || !setup.extras.auth, "auth needs --mutual-tls true");
         let directory = tempfile::tempdir_in(parent)?;
         let members = start(binary, directory.path(), setup)?;
         for member in &members {
@@ -133,16 +130,12 @@ impl Cluster {
 
     /// Keeps all members from running until [`Cluster::resume`]. Their clocks go on.
     pub fn pause(&self) -> anyhow::Result<()> {
-        self.members
-            .iter()
-            .try_for_each(|member| member.signal(Signal::STOP))
+        self.members.iter().try_for_each(|member| member.signal(Signal::STOP))
     }
 
     /// Lets paused members go on.
     pub fn resume(&self) -> anyhow::Result<()> {
-        self.members
-            .iter()
-            .try_for_each(|member| member.signal(Signal::CONT))
+        self.members.iter().try_for_each(|member| member.signal(Signal::CONT))
     }
 
     /// The Raft term, as the first member knows it.
@@ -165,10 +158,7 @@ impl Cluster {
         while Instant::now() < deadline {
             tokio::time::sleep(IDLE_WINDOW).await;
             let now = used()?;
-            let written = now
-                .1
-                .zip(before.1)
-                .map_or(0, |(now, before)| now.saturating_sub(before));
+            let written = now.1.zip(before.1).map_or(0, |(now, before)| now.saturating_sub(before));
             if now.0.saturating_sub(before.0) <= IDLE_CPU_MAX && written <= IDLE_WRITTEN_BYTES_MAX {
                 break;
             }
@@ -183,9 +173,7 @@ impl Cluster {
         if self.volumes().next().is_none() {
             return disk_written(self.directory.path());
         }
-        self.volumes()
-            .map(|volume| disk_written(volume.mount_point()))
-            .sum()
+        self.volumes().map(|volume| disk_written(volume.mount_point())).sum()
     }
 
     /// Starts to count what the volumes of all members do.
@@ -194,9 +182,7 @@ impl Cluster {
     }
 
     fn volumes(&self) -> impl Iterator<Item = &Volume> {
-        self.members
-            .iter()
-            .filter_map(|member| member.launch.volume.as_ref())
+        self.members.iter().filter_map(|member| member.launch.volume.as_ref())
     }
 
     /// From here on peaks of memory are counted anew.
@@ -246,11 +232,7 @@ impl Cluster {
     pub async fn peer_bytes(&self) -> anyhow::Result<u64> {
         let mut sum = 0.0;
         for gauge in self.gauges() {
-            sum += gauge
-                .metrics()
-                .await?
-                .sum("etcd_network_peer_sent_bytes_total")
-                .unwrap_or(0.0);
+            sum += gauge.metrics().await?.sum("etcd_network_peer_sent_bytes_total").unwrap_or(0.0);
         }
         Ok(sum as u64)
     }

@@ -47,10 +47,7 @@ impl Unstarted {
 
     /// Starts the member's process, without waiting until it serves.
     pub(crate) fn spawn(self) -> anyhow::Result<Cluster> {
-        Ok(Cluster {
-            members: vec![Server::spawn(self.launch)?],
-            directory: self.directory,
-        })
+        Ok(Cluster { members: vec![Server::spawn(self.launch)?], directory: self.directory })
     }
 }
 
@@ -60,16 +57,10 @@ impl Cluster {
     pub(crate) async fn bootstrap_another(&self, members: usize) -> anyhow::Result<(Duration, Self)> {
         let directory = self.scratch_directory()?;
         let own = &self.members[0].launch;
-        let setup = Setup {
-            volume: own.setup.volume,
-            ..Setup::of(members)
-        };
+        let setup = Setup { volume: own.setup.volume, ..Setup::of(members) };
         let launches = launch::of_cluster(&own.binary, directory.path(), setup)?;
         let start = Instant::now();
-        let members = launches
-            .into_iter()
-            .map(Server::spawn)
-            .collect::<Result<_, _>>()?;
+        let members = launches.into_iter().map(Server::spawn).collect::<Result<_, _>>()?;
         let cluster = Self { members, directory };
         cluster.wait_until_serving().await?;
         Ok((start.elapsed(), cluster))
@@ -107,11 +98,7 @@ impl Cluster {
     pub(crate) async fn wait_until_applied(&self, revision: i64) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            let header = self.members[0]
-                .status()
-                .await
-                .ok()
-                .and_then(|status| status.header);
+            let header = self.members[0].status().await.ok().and_then(|status| status.header);
             if header.is_some_and(|header| header.revision >= revision) {
                 return Ok(());
             }

@@ -28,20 +28,12 @@ impl Cluster {
     pub async fn replace(&mut self, member: usize) -> anyhow::Result<()> {
         let client = ClusterClient::new(self.members[(member + 1) % self.members.len()].connect().await?);
         let server = &mut self.members[member];
-        let id = server
-            .status()
-            .await?
-            .header
-            .context("a reply without a header")?
-            .member_id;
+        let id = server.status().await?.header.context("a reply without a header")?.member_id;
         server.shut_down().await?;
         until_healthy(async || client.clone().member_remove(MemberRemoveRequest { id }).await).await?;
         // Deleting gigabytes would stall the disk, which the members share only in a benchmark.
         std::fs::rename(&server.launch.data, server.launch.data.with_extension("removed"))?;
-        let add = MemberAddRequest {
-            peer_ur_ls: vec![server.launch.peer_url()],
-            is_learner: false,
-        };
+        let add = MemberAddRequest { peer_ur_ls: vec![server.launch.peer_url()], is_learner: false };
         until_healthy(async || client.clone().member_add(add.clone()).await).await?;
         server.launch.joins = true;
         server.child = server.launch.spawn()?;
@@ -77,9 +69,7 @@ impl Cluster {
         succeed(&mut self.members[0].export_command(&snapshot)?).await?;
         let copy = launch.alone("restored", self.directory.path())?;
         let mut restore = Command::new(&launch.binary);
-        restore
-            .args(["snapshot", "restore", "--keep-revision"])
-            .arg(&snapshot);
+        restore.args(["snapshot", "restore", "--keep-revision"]).arg(&snapshot);
         succeed(restore.args(copy.identity())).await?;
         std::fs::remove_file(&snapshot)?;
         let server = Server::spawn(copy)?;

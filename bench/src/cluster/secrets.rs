@@ -55,10 +55,7 @@ impl Secrets {
 
     /// Returns the variables that pass the secrets to a member.
     pub(super) fn variables(&self) -> Vec<(&'static str, OsString)> {
-        let keys = self
-            .keys
-            .iter()
-            .map(|path| ("ETCD_ENCRYPTION_KEY_FILE", path.into()));
+        let keys = self.keys.iter().map(|path| ("ETCD_ENCRYPTION_KEY_FILE", path.into()));
         let archive = self.archive.iter().flat_map(|archive| {
             [
                 (ARCHIVE_URL, OsString::from(&archive.url)),

@@ -45,31 +45,19 @@ impl Server {
     }
 
     pub(super) fn spawn(launch: Launch) -> anyhow::Result<Self> {
-        Ok(Self {
-            child: launch.spawn()?,
-            launch,
-            _directory: None,
-            earlier: Usage::default(),
-        })
+        Ok(Self { child: launch.spawn()?, launch, _directory: None, earlier: Usage::default() })
     }
 
     /// Where clients find it.
     pub fn endpoint(&self) -> String {
-        let scheme = if self.launch.setup.mutual_tls {
-            tls::SCHEME
-        } else {
-            ""
-        };
+        let scheme = if self.launch.setup.mutual_tls { tls::SCHEME } else { "" };
         format!("{scheme}127.0.0.1:{}", self.launch.ports.client)
     }
 
     /// A connection to it.
     pub async fn connect(&self) -> anyhow::Result<Channel> {
         let channels = connection::connect(&[self.endpoint()], 1).await?;
-        channels
-            .into_iter()
-            .next()
-            .context("one endpoint gives one connection")
+        channels.into_iter().next().context("one endpoint gives one connection")
     }
 
     /// Kills it as a power cut would kill the process, starts it again, and returns how long it took to
@@ -166,10 +154,7 @@ impl Server {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Ok(channel) = self.connect().await {
-                let request = RangeRequest {
-                    key: "ready".into(),
-                    ..RangeRequest::default()
-                };
+                let request = RangeRequest { key: "ready".into(), ..RangeRequest::default() };
                 if KvClient::new(channel).range(request).await.is_ok() {
                     return Ok(());
                 }

@@ -61,11 +61,8 @@ impl FromStr for Extras {
 impl fmt::Display for Extras {
     /// Writes `, with NAME` for each feature that is on.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = [
-            (self.auth, "auth"),
-            (self.encryption, "encryption at rest"),
-            (self.archive, "the archive"),
-        ];
+        let all =
+            [(self.auth, "auth"), (self.encryption, "encryption at rest"), (self.archive, "the archive")];
         let mut on = all.into_iter().filter(|(is_on, _)| *is_on);
         on.try_for_each(|(_, name)| write!(f, ", with {name}"))
     }
@@ -100,7 +97,6 @@ impl fmt::Display for Setup {
             write!(f, " over mutual TLS")?;
         }
         write!(f, "{}", self.extras)?;
-        self.volume
-            .map_or(Ok(()), |volume| write!(f, ", each on {volume}"))
+        self.volume.map_or(Ok(()), |volume| write!(f, ", each on {volume}"))
     }
 }

@@ -71,10 +71,7 @@ impl Server {
     /// Makes later processes write an archive below `directory`, or none. The member must have no other
     /// secrets.
     pub(crate) fn set_archive(&mut self, directory: Option<&Path>) -> anyhow::Result<()> {
-        let extras = Extras {
-            archive: true,
-            ..Extras::default()
-        };
+        let extras = Extras { archive: true, ..Extras::default() };
         let secrets = directory.map(|directory| Secrets::create(directory, extras));
         self.launch.secrets = secrets.transpose()?.unwrap_or_default();
         Ok(())
@@ -82,12 +79,7 @@ impl Server {
 
     /// Returns the command that exports the last moment of the member's archive to `file`.
     pub(crate) fn export_command(&self, file: &Path) -> anyhow::Result<Command> {
-        let archive = self
-            .launch
-            .secrets
-            .archive
-            .as_ref()
-            .context("the cluster has no archive")?;
+        let archive = self.launch.secrets.archive.as_ref().context("the cluster has no archive")?;
         let mut command = Command::new(&self.launch.binary);
         command.args(["archive", "export", &archive.url, "--at", "latest", "--identity"]);
         command.arg(&archive.identity).arg(file);

@@ -39,11 +39,7 @@ pub(crate) fn exact_cpu_of(process: &Process) -> anyhow::Result<Duration> {
         libc::clock_getcpuclockid(process.pid(), &raw mut clock) != 0
             || libc::clock_gettime(clock, &raw mut time) != 0
     };
-    anyhow::ensure!(
-        !has_failed,
-        "cannot read the CPU time of process {}",
-        process.pid()
-    );
+    anyhow::ensure!(!has_failed, "cannot read the CPU time of process {}", process.pid());
     Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
 }
 
@@ -75,10 +71,7 @@ pub struct ThreadShares {
 
 impl ThreadTimes {
     pub(super) fn of(process: &Process) -> anyhow::Result<Self> {
-        let mut times = Self {
-            all: cpu_of(process)?,
-            ..Self::default()
-        };
+        let mut times = Self { all: cpu_of(process)?, ..Self::default() };
         // A thread of the blocking pool can end while they are listed.
         for stat in process.tasks()?.filter_map(|task| task.ok()?.stat().ok()) {
             let time = match stat.comm.as_str() {
@@ -197,12 +190,7 @@ mod tests {
     fn thread_shares_are_of_the_time_between_two_readings() {
         let at = |times: [u64; 4]| {
             let [all, consensus, storage, wal] = times.map(Duration::from_secs);
-            ThreadTimes {
-                all,
-                consensus,
-                storage,
-                wal,
-            }
+            ThreadTimes { all, consensus, storage, wal }
         };
         let shares = at([18, 13, 2, 1]).shares_since(at([10, 9, 0, 0]));
         assert_eq!([shares.consensus, shares.storage, shares.wal], [50.0, 25.0, 12.5]);
@@ -215,10 +203,7 @@ mod tests {
         assert!(exact_cpu_of(&Process::myself()?)? > without_children);
         let machine = MachineTime::so_far()?;
         assert!(machine.all >= machine.stolen);
-        assert_eq!(
-            duration_of(3 * procfs::ticks_per_second()),
-            Duration::from_secs(3)
-        );
+        assert_eq!(duration_of(3 * procfs::ticks_per_second()), Duration::from_secs(3));
         Ok(())
     }
 }

@@ -49,16 +49,12 @@ impl Default for Summary {
 impl Summary {
     /// One that can tell what each second was like. It keeps every latency.
     pub fn by_second() -> Self {
-        Self {
-            seconds: Some(Vec::new()),
-            ..Self::default()
-        }
+        Self { seconds: Some(Vec::new()), ..Self::default() }
     }
 
     /// A request was answered after this time.
     pub fn took(&mut self, latency: Duration) {
-        self.latencies
-            .saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
+        self.latencies.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
     }
 
     /// As [`Summary::took`], of a request that was due so long after the run had begun.

@@ -80,25 +80,16 @@ struct Ruler {
 impl Ruler {
     fn of(scale: Scale, values: impl Iterator<Item = f64>) -> Self {
         let shown = values.filter(|value| scale == Scale::Linear || *value > 0.0);
-        let (least, most) = shown.fold((f64::INFINITY, 0.0_f64), |(least, most), value| {
-            (least.min(value), most.max(value))
-        });
+        let (least, most) =
+            shown.fold((f64::INFINITY, 0.0_f64), |(least, most), value| (least.min(value), most.max(value)));
         match scale {
-            Scale::Linear => Self {
-                scale,
-                least: 0.0,
-                most: if most > 0.0 { most * 1.05 } else { 1.0 },
-            },
+            Scale::Linear => Self { scale, least: 0.0, most: if most > 0.0 { most * 1.05 } else { 1.0 } },
             Scale::Logarithmic if least.is_finite() => Self {
                 scale,
                 least: 10_f64.powf(least.log10().floor()),
                 most: 10_f64.powf(most.log10().ceil()).max(least * 10.0),
             },
-            Scale::Logarithmic => Self {
-                scale,
-                least: 1.0,
-                most: 10.0,
-            },
+            Scale::Logarithmic => Self { scale, least: 1.0, most: 10.0 },
         }
     }
 
@@ -149,20 +140,14 @@ fn short(value: f64) -> String {
 }
 
 fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 impl fmt::Display for Plot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let points = || self.lines.iter().flat_map(|line| &line.points);
         let x = Ruler::of(self.x.scale, points().map(|point| point.0));
-        let ends = self
-            .lines
-            .iter()
-            .flat_map(|line| &line.ranges)
-            .flat_map(|(_, ends)| *ends);
+        let ends = self.lines.iter().flat_map(|line| &line.ranges).flat_map(|(_, ends)| *ends);
         let y = Ruler::of(self.y.scale, points().map(|point| point.1).chain(ends));
         #[expect(clippy::cast_precision_loss, reason = "a few rows")]
         let top = TOP + ROW * self.times.len() as f64;
@@ -234,19 +219,13 @@ impl fmt::Display for Plot {
         }
         for (place, line) in self.lines.iter().enumerate() {
             let colour = COLOURS[place % COLOURS.len()];
-            let places: Vec<(f64, f64)> = line
-                .points
-                .iter()
-                .filter_map(|point| Some((at_x(point.0)?, at_y(point.1)?)))
-                .collect();
+            let places: Vec<(f64, f64)> =
+                line.points.iter().filter_map(|point| Some((at_x(point.0)?, at_y(point.1)?))).collect();
             let mut path = String::new();
             for (number, (x, y)) in places.iter().enumerate() {
                 let pen = if number == 0 { 'M' } else { 'L' };
                 write!(path, "{pen}{x:.1} {y:.1}")?;
-                writeln!(
-                    f,
-                    "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" fill=\"{colour}\"/>"
-                )?;
+                writeln!(f, "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" fill=\"{colour}\"/>")?;
             }
             for (x, ends) in &line.ranges {
                 if let (Some(x), [Some(low), Some(high)]) = (at_x(*x), ends.map(at_y)) {
@@ -280,49 +259,30 @@ mod tests {
         assert_eq!(decades.ticks(), [10.0, 100.0, 1000.0, 10_000.0]);
         assert_eq!(decades.place(0.0), None);
         assert!((decades.place(100.0).unwrap() - 1.0 / 3.0).abs() < 1e-9);
-        assert_eq!(
-            [1500.0, 2e6, 0.25, 10.0].map(short),
-            ["1.5 k", "2 M", "0.25", "10"]
-        );
+        assert_eq!([1500.0, 2e6, 0.25, 10.0].map(short), ["1.5 k", "2 M", "0.25", "10"]);
     }
 
     #[test]
     fn a_plot_is_well_formed_whatever_its_names_are() {
         let plot = Plot {
             title: "put <latency> & load".to_owned(),
-            x: Axis {
-                label: "puts/s",
-                scale: Scale::Linear,
-            },
-            y: Axis {
-                label: "p99, ms",
-                scale: Scale::Logarithmic,
-            },
+            x: Axis { label: "puts/s", scale: Scale::Linear },
+            y: Axis { label: "p99, ms", scale: Scale::Logarithmic },
             lines: vec![
                 Line {
                     ranges: vec![(1.0, [1.0, 1000.0])],
                     name: "a".to_owned(),
                     points: vec![(1.0, 2.0), (2.0, 0.0), (3.0, 30.0)],
                 },
-                Line {
-                    ranges: Vec::new(),
-                    name: "none".to_owned(),
-                    points: Vec::new(),
-                },
+                Line { ranges: Vec::new(), name: "none".to_owned(), points: Vec::new() },
             ],
-            times: vec![Times {
-                name: "a & b".to_owned(),
-                spans: vec![(1.0, 1.5), (2.0, 9.0)],
-            }],
+            times: vec![Times { name: "a & b".to_owned(), spans: vec![(1.0, 1.5), (2.0, 9.0)] }],
         };
         let svg = plot.to_string();
         assert!(svg.contains("put &lt;latency&gt; &amp; load"), "{svg}");
         // What cannot be shown on a logarithmic axis is left out.
         assert_eq!(svg.matches("<circle").count(), 2, "{svg}");
-        assert!(
-            svg.contains(" 380.0h-4h8h-4V68.0"),
-            "the range spans the axis: {svg}"
-        );
+        assert!(svg.contains(" 380.0h-4h8h-4V68.0"), "the range spans the axis: {svg}");
         // One bar each, besides the paper.
         assert_eq!(svg.matches("<rect").count(), 3, "{svg}");
         assert!(svg.contains("a &amp; b"), "{svg}");

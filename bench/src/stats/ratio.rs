@@ -30,10 +30,7 @@ impl Ratio {
         // The ranks are those of the binomial distribution, by its normal approximation.
         let rank = (sorted.len() as f64 / 2.0 - 0.98 * (sorted.len() as f64).sqrt()).max(1.0) as usize;
         let at = |place: usize| sorted.get(place).copied().unwrap_or(f64::NAN);
-        Self {
-            median: middle(&sorted),
-            interval: (at(rank - 1), at(sorted.len().saturating_sub(rank))),
-        }
+        Self { median: middle(&sorted), interval: (at(rank - 1), at(sorted.len().saturating_sub(rank))) }
     }
 }
 

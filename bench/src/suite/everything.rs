@@ -21,9 +21,7 @@ pub async fn measure(plan: &compare::Plan, time: Duration) -> anyhow::Result<()>
     let (servers, directory) = ([plan.a.clone(), plan.b.clone()], &plan.directory);
     let mut report = compare::compare(plan).await?;
     sweep::compare(&servers, &sweep::RATES, SWEEP_SECONDS, 1, directory).await?;
-    let history = Growing::Revisions {
-        keys: growth::HISTORY_KEYS,
-    };
+    let history = Growing::Revisions { keys: growth::HISTORY_KEYS };
     // B's history matters least, so it comes last and gets the time that is left.
     for (growing, others_end) in [(Growing::Keys, None), (history, Some(end))] {
         let growth = growth::Plan {

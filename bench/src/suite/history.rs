@@ -46,27 +46,18 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
     let recorded = recording::parse(&text.with_context(|| plan.history.display().to_string())?)?;
     let randomize = |change: &Change| Change {
         key: change.key.clone(),
-        value: change
-            .value
-            .as_ref()
-            .map(|value| values::random(value.len()).into()),
+        value: change.value.as_ref().map(|value| values::random(value.len()).into()),
     };
     let random: Vec<_> = recorded.iter().map(randomize).collect();
     std::fs::create_dir_all(&plan.directory)?;
-    println!(
-        "{} changes, one at a time, on {MEMBERS} members\n",
-        recorded.len()
-    );
+    println!("{} changes, one at a time, on {MEMBERS} members\n", recorded.len());
     println!(
         "| values | server | database file, MB | written per member, MB | peer traffic, MB | CPU per change, µs | full list, ms |"
     );
     println!("|---|---|--:|--:|--:|--:|--:|");
     for (values, changes) in [("recorded", &recorded), ("random", &random)] {
         for server in &plan.servers {
-            println!(
-                "| {values} | {server} | {} |",
-                measure(server, changes, &plan.directory).await?
-            );
+            println!("| {values} | {server} | {} |", measure(server, changes, &plan.directory).await?);
         }
     }
     Ok(())
@@ -79,39 +70,21 @@ async fn measure(server: &str, changes: &[Change], directory: &Path) -> anyhow::
     let mut cluster = Cluster::start(server, MEMBERS, directory).await?;
     let channels = connect(&cluster.endpoints(), MEMBERS).await?;
     cluster.wait_until_idle().await?;
-    let (cpu, written, sent) = (
-        cluster.usage()?.cpu,
-        disk_written(directory)?,
-        cluster.peer_bytes().await?,
-    );
+    let (cpu, written, sent) = (cluster.usage()?.cpu, disk_written(directory)?, cluster.peer_bytes().await?);
     for (Change { key, value }, channel) in changes.iter().zip(channels.iter().cycle()) {
         let (mut client, key) = (KvClient::new(channel.clone()), key.clone());
         match value.clone() {
-            Some(value) => drop(
-                client
-                    .put(PutRequest {
-                        key,
-                        value,
-                        ..PutRequest::default()
-                    })
-                    .await?,
-            ),
-            None => drop(
-                client
-                    .delete_range(DeleteRangeRequest {
-                        key,
-                        ..DeleteRangeRequest::default()
-                    })
-                    .await?,
-            ),
+            Some(value) => drop(client.put(PutRequest { key, value, ..PutRequest::default() }).await?),
+            None => {
+                drop(client.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await?)
+            }
         }
     }
     tokio::time::sleep(SETTLE).await;
     let cpu = (cluster.usage()?.cpu - cpu).as_micros() / changes.len() as u128;
     let written = disk_written(directory)?.zip(written);
-    let written = written.map_or("unknown".to_owned(), |(now, before)| {
-        megabytes((now - before) / MEMBERS as u64)
-    });
+    let written =
+        written.map_or("unknown".to_owned(), |(now, before)| megabytes((now - before) / MEMBERS as u64));
     let sent = megabytes(cluster.peer_bytes().await? - sent);
     let file = megabytes(cluster.largest_database_bytes().await?);
     // After a restart the records come from the database's cached pages, not from those that were just
@@ -125,11 +98,7 @@ async fn measure(server: &str, changes: &[Change], directory: &Path) -> anyhow::
 async fn list_time(cluster: &Cluster) -> anyhow::Result<Duration> {
     let channel = connect(&cluster.endpoints()[..1], 1).await?.remove(0);
     let mut client = KvClient::new(channel).max_decoding_message_size(usize::MAX);
-    let all = RangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        ..RangeRequest::default()
-    };
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     client.range(all.clone()).await?;
     let mut times = Vec::new();
     for _ in 0..LISTS {

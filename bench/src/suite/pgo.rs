@@ -61,12 +61,8 @@ const KUBERNETES_TIME: Duration = Duration::from_secs(25);
 const KUBERNETES_QUIET_RATE: f64 = 100.0;
 
 /// The resources that are written at the same time, so that an entry has a few commands.
-const KUBERNETES_RESOURCES: [&str; 4] = [
-    "/registry/configmaps/",
-    "/registry/events/",
-    "/registry/leases/",
-    "/registry/secrets/",
-];
+const KUBERNETES_RESOURCES: [&str; 4] =
+    ["/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/secrets/"];
 
 /// Builds the server of the workspace in the working directory below `directory`. Returns where it is. With
 /// `falls_back`, a missing `llvm-profdata` gives a warning and a build without a profile. With `is_static`,
@@ -91,36 +87,18 @@ pub async fn build(directory: &Path, falls_back: bool, is_static: bool) -> anyho
     }
 
     println!("1 of 3: a server that counts what it does");
-    let server = rustc.build(
-        &directory,
-        &[format!("-Cprofile-generate={}", profiles.display())],
-    )?;
+    let server = rustc.build(&directory, &[format!("-Cprofile-generate={}", profiles.display())])?;
     println!("2 of 3: three members of it at work");
-    let production = Setup {
-        mutual_tls: true,
-        workers: Some(2),
-        ..Setup::of(3)
-    };
+    let production = Setup { mutual_tls: true, workers: Some(2), ..Setup::of(3) };
     for setup in [Setup::of(3), production] {
         work(&server, setup, &directory).await?;
     }
     // kube-apiserver uses mutual TLS, and its members have workers only on larger machines.
     for workers in [Some(0), production.workers] {
-        work_for_kubernetes(
-            &server,
-            Setup {
-                workers,
-                ..production
-            },
-            &directory,
-        )
-        .await?;
+        work_for_kubernetes(&server, Setup { workers, ..production }, &directory).await?;
     }
     work_for_many_nodes(&server, &directory).await?;
-    let merged = run(Command::new(tool)
-        .args(["merge", "--output"])
-        .arg(&profile)
-        .arg(&profiles));
+    let merged = run(Command::new(tool).args(["merge", "--output"]).arg(&profile).arg(&profiles));
     merged.context("what the members counted")?;
     println!("3 of 3: the server");
     let flags = [vec![format!("-Cprofile-use={}", profile.display())], linking].concat();
@@ -188,17 +166,8 @@ async fn work(server: &Path, setup: Setup, directory: &Path) -> anyhow::Result<(
         rate: None,
         length: Length::Time(TIME),
     };
-    let puts = PUTS.map(|(value_bytes, rate)| {
-        (
-            Load {
-                value_bytes,
-                rate,
-                keys: 2000,
-                ..load(Work::Put, 256)
-            },
-            8,
-        )
-    });
+    let puts =
+        PUTS.map(|(value_bytes, rate)| (Load { value_bytes, rate, keys: 2000, ..load(Work::Put, 256) }, 8));
     let others = WORKS.map(|(work, clients, connections)| (load(work, clients), connections));
     for (load, connections) in puts.into_iter().chain(others) {
         println!("  {load}");
@@ -211,14 +180,8 @@ async fn work(server: &Path, setup: Setup, directory: &Path) -> anyhow::Result<(
         list::list(&channels[0], mode, LISTS, TIME).await?;
     }
     rpc::compact_everything(&channels[0]).await?;
-    let watched = Fanout {
-        watchers: 1000,
-        streams: 10,
-        keys: 1000,
-        writers: 64,
-        value_bytes: 256,
-        time: TIME,
-    };
+    let watched =
+        Fanout { watchers: 1000, streams: 10, keys: 1000, writers: 64, value_bytes: 256, time: TIME };
     println!("  {watched}");
     let watching = Watching::open(&channels, &watched).await?;
     watching.run(&channels).await?;
@@ -240,12 +203,8 @@ impl Rustc {
         let field = |name: &str| output.lines().find_map(|line| line.strip_prefix(name));
         Ok(Self {
             host: field("host: ").context("rustc names no host")?.to_owned(),
-            llvm: field("LLVM version: ")
-                .and_then(major)
-                .context("rustc has no LLVM")?,
-            sysroot: run(Command::new(program).args(["--print", "sysroot"]))?
-                .trim()
-                .into(),
+            llvm: field("LLVM version: ").and_then(major).context("rustc has no LLVM")?,
+            sysroot: run(Command::new(program).args(["--print", "sysroot"]))?.trim().into(),
         })
     }
 
@@ -291,9 +250,7 @@ impl Rustc {
 
 /// What a program prints.
 fn run(command: &mut Command) -> anyhow::Result<String> {
-    let output = command
-        .output()
-        .with_context(|| command.get_program().display().to_string())?;
+    let output = command.output().with_context(|| command.get_program().display().to_string())?;
     anyhow::ensure!(
         output.status.success(),
         "{} failed: {}",

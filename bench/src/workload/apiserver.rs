@@ -56,25 +56,13 @@ impl Apiserver {
         for endpoint in endpoints {
             let opened = Channel::open_with_pings(endpoint).await;
             let (channel, pings) = opened.map_err(anyhow::Error::from_boxed)?;
-            let watcher = WatchCreateRequest {
-                prev_kv: true,
-                ..watch_prefix(prefix, 0)
-            };
+            let watcher = WatchCreateRequest { prev_kv: true, ..watch_prefix(prefix, 0) };
             let received = Arc::new(Notify::new());
-            tasks.spawn(take_events(
-                Watchers::create(&channel, [watcher]).await?,
-                received.clone(),
-            ));
+            tasks.spawn(take_events(Watchers::create(&channel, [watcher]).await?, received.clone()));
             tasks.spawn(send_pings(pings, received.clone()));
             connections.push(Connection { channel, received });
         }
-        let mut apiserver = Self {
-            prefix,
-            connections,
-            objects: VecDeque::new(),
-            requests: 0,
-            tasks,
-        };
+        let mut apiserver = Self { prefix, connections, objects: VecDeque::new(), requests: 0, tasks };
         for _ in 0..OBJECTS {
             apiserver.create().await?;
         }
@@ -120,18 +108,12 @@ impl Apiserver {
 
     async fn get(&mut self) -> anyhow::Result<()> {
         let (key, revision) = self.objects.front().cloned().context("no object is left")?;
-        let request = RangeRequest {
-            key,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key, ..RangeRequest::default() };
         let connection = self.next_connection();
         let response = kv(&connection.channel).range(request).await?;
         connection.received.notify_one();
         let found = txn::revision_of(&response.get_ref().kvs)?;
-        anyhow::ensure!(
-            found == revision,
-            "a get found revision {found} instead of {revision}"
-        );
+        anyhow::ensure!(found == revision, "a get found revision {found} instead of {revision}");
         Ok(())
     }
 
@@ -150,9 +132,7 @@ impl Apiserver {
     /// Writes `key`, which must be at `revision`, and returns the revision of the write.
     async fn write(&mut self, key: &Bytes, revision: i64, write: Write) -> anyhow::Result<i64> {
         let connection = self.next_connection();
-        let response = kv(&connection.channel)
-            .txn(txn::if_unchanged(key, revision, write))
-            .await?;
+        let response = kv(&connection.channel).txn(txn::if_unchanged(key, revision, write)).await?;
         connection.received.notify_one();
         let (has_succeeded, written) = txn::outcome(response.get_ref())?;
         anyhow::ensure!(has_succeeded, "a write met a conflict");

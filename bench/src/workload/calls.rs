@@ -58,38 +58,23 @@ pub(crate) fn prefix_end(prefix: &str) -> Bytes {
 
 /// Returns a linearizable read of one key.
 pub(crate) fn get_request(key: impl Into<Bytes>) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.into(), ..RangeRequest::default() }
 }
 
 /// Returns a linearizable read of all keys with `prefix`.
 pub(crate) fn list_request(prefix: &'static str) -> RangeRequest {
-    RangeRequest {
-        range_end: prefix_end(prefix),
-        ..get_request(prefix)
-    }
+    RangeRequest { range_end: prefix_end(prefix), ..get_request(prefix) }
 }
 
 /// Returns a put without a lease.
 pub(crate) fn put_request(key: impl Into<Bytes>, value: impl Into<Bytes>) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
 }
 
 /// Returns a transaction that runs `requests` unconditionally.
 pub(crate) fn txn_request(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
-    let operation = |request| RequestOp {
-        request: Some(request),
-    };
-    TxnRequest {
-        success: requests.into_iter().map(operation).collect(),
-        ..TxnRequest::default()
-    }
+    let operation = |request| RequestOp { request: Some(request) };
+    TxnRequest { success: requests.into_iter().map(operation).collect(), ..TxnRequest::default() }
 }
 
 /// Puts one key, and returns the revision.
@@ -114,10 +99,8 @@ pub(crate) async fn put_all(
     let mut batches = puts.chunks(puts_per_txn);
     loop {
         for batch in batches.by_ref().take(in_flight - calls.len()) {
-            let (mut client, txn) = (
-                kv(channel),
-                txn_request(batch.iter().cloned().map(Request::RequestPut)),
-            );
+            let (mut client, txn) =
+                (kv(channel), txn_request(batch.iter().cloned().map(Request::RequestPut)));
             calls.spawn(async move { client.txn(txn).await });
         }
         match calls.join_next().await {
@@ -136,10 +119,8 @@ pub(crate) async fn fill(
     value_bytes: usize,
     lease: i64,
 ) -> anyhow::Result<i64> {
-    let request = |index| PutRequest {
-        lease,
-        ..put_request(numbered_key(prefix, index), values::random(value_bytes))
-    };
+    let request =
+        |index| PutRequest { lease, ..put_request(numbered_key(prefix, index), values::random(value_bytes)) };
     let puts: Vec<PutRequest> = (0..keys).map(request).collect();
     put_all(channel, &puts, FILL_PUTS_PER_TXN).await
 }
@@ -150,14 +131,8 @@ pub(crate) async fn check_count(
     prefix: &'static str,
     expected: usize,
 ) -> anyhow::Result<()> {
-    let request = RangeRequest {
-        count_only: true,
-        ..list_request(prefix)
-    };
+    let request = RangeRequest { count_only: true, ..list_request(prefix) };
     let count = kv(channel).range(request).await?.into_inner().count;
-    ensure!(
-        count == expected as i64,
-        "{prefix} has {count} keys instead of {expected}"
-    );
+    ensure!(count == expected as i64, "{prefix} has {count} keys instead of {expected}");
     Ok(())
 }

@@ -34,20 +34,11 @@ pub async fn run(
     let mut command = Command::new(tool);
     if let Some(files) = credentials {
         command.arg("--cacert").arg(&files.ca);
-        command
-            .arg("--cert")
-            .arg(&files.certificate)
-            .arg("--key")
-            .arg(&files.key);
+        command.arg("--cert").arg(&files.certificate).arg("--key").arg(&files.key);
     }
     let output = command
         .args(["--endpoints", &endpoints.join(",")])
-        .args([
-            "--conns",
-            &connections.to_string(),
-            "--clients",
-            &clients.to_string(),
-        ])
+        .args(["--conns", &connections.to_string(), "--clients", &clients.to_string()])
         .args(work)
         .output()
         .await
@@ -74,14 +65,7 @@ fn parse_report(text: &str) -> anyhow::Result<ToolReport> {
     let errors = text
         .lines()
         .skip_while(|line| !line.starts_with("Error distribution"))
-        .filter_map(|line| {
-            line.trim()
-                .strip_prefix('[')?
-                .split_once(']')?
-                .0
-                .parse::<u64>()
-                .ok()
-        })
+        .filter_map(|line| line.trim().strip_prefix('[')?.split_once(']')?.0.parse::<u64>().ok())
         .sum();
     let rate = value("Requests/sec:")?;
     #[expect(

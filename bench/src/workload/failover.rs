@@ -37,25 +37,14 @@ pub async fn kill_leaders(cluster: &mut Cluster, times: u32) -> anyhow::Result<S
             .collect();
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let mut writers = JoinSet::new();
-        for (number, channel) in connection::connect(&others, WRITERS)
-            .await?
-            .into_iter()
-            .enumerate()
-        {
+        for (number, channel) in connection::connect(&others, WRITERS).await?.into_iter().enumerate() {
             writers.spawn(write(channel, format!("gap/{number}"), acknowledged.clone()));
         }
         tokio::time::sleep(STEADY_TIME).await;
         let killed = Instant::now();
         cluster.kill(leader).await?;
-        while acknowledged
-            .lock()
-            .last()
-            .is_none_or(|at: &Instant| *at < killed + STEADY_TIME)
-        {
-            anyhow::ensure!(
-                killed.elapsed() < GAP_MAX,
-                "no write within {GAP_MAX:?} in round {round}"
-            );
+        while acknowledged.lock().last().is_none_or(|at: &Instant| *at < killed + STEADY_TIME) {
+            anyhow::ensure!(killed.elapsed() < GAP_MAX, "no write within {GAP_MAX:?} in round {round}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         // A write may still be acknowledged in the moment of the kill; the gap is what follows.
@@ -71,10 +60,7 @@ pub async fn kill_leaders(cluster: &mut Cluster, times: u32) -> anyhow::Result<S
 async fn write(channel: Channel, key: String, acknowledged: Arc<Mutex<Vec<Instant>>>) {
     let mut client = KvClient::new(channel);
     loop {
-        let request = PutRequest {
-            key: key.clone().into(),
-            ..PutRequest::default()
-        };
+        let request = PutRequest { key: key.clone().into(), ..PutRequest::default() };
         match client.put(request).await {
             Ok(_) => acknowledged.lock().push(Instant::now()),
             Err(_) => tokio::time::sleep(ERROR_PAUSE).await,

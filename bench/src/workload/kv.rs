@@ -103,11 +103,9 @@ impl fmt::Display for Load {
             Work::KeepAlive => write!(f, "lease keepalives"),
             Work::Stm => write!(f, "STM read and write of {} B", self.value_bytes),
             Work::NodeLeases => write!(f, "Kubernetes node lease renewals of {} B", self.value_bytes),
-            Work::Mixed => write!(
-                f,
-                "of ten requests 6 gets, 1 of 100 keys, 2 puts and 1 STM of {} B",
-                self.value_bytes
-            ),
+            Work::Mixed => {
+                write!(f, "of ten requests 6 gets, 1 of 100 keys, 2 puts and 1 STM of {} B", self.value_bytes)
+            }
         }?;
         match self.work {
             Work::KeepAlive => {}
@@ -137,15 +135,7 @@ pub async fn fill(channels: &[Channel], keys: u64, value_bytes: usize) -> anyhow
     let puts = TXN_BYTES_MAX / (value_bytes as u64).max(1);
     let puts = puts.min(keys).clamp(1, TXN_PUTS_MAX);
     // The last one may meet the first keys once more.
-    prepare(
-        channels,
-        Work::Txn { puts },
-        FILL_CLIENTS,
-        keys,
-        value_bytes,
-        keys.div_ceil(puts),
-    )
-    .await
+    prepare(channels, Work::Txn { puts }, FILL_CLIENTS, keys, value_bytes, keys.div_ceil(puts)).await
 }
 
 /// Puts keys of the first `keys` `times` times, a revision each.
@@ -166,20 +156,9 @@ async fn prepare(
     value_bytes: usize,
     requests: u64,
 ) -> anyhow::Result<Summary> {
-    let load = Load {
-        work,
-        clients,
-        keys,
-        value_bytes,
-        rate: None,
-        length: Length::Requests(requests),
-    };
+    let load = Load { work, clients, keys, value_bytes, rate: None, length: Length::Requests(requests) };
     let summary = run(channels, &load).await?;
-    anyhow::ensure!(
-        summary.errors == 0,
-        "{} requests failed while filling",
-        summary.errors
-    );
+    anyhow::ensure!(summary.errors == 0, "{} requests failed while filling", summary.errors);
     Ok(summary)
 }
 
@@ -193,12 +172,7 @@ pub async fn make_nodes(channels: &[Channel], load: &Load) -> anyhow::Result<Nod
     let mut clients = JoinSet::new();
     for number in 0..FILL_CLIENTS {
         let channel = channels[number % channels.len()].clone();
-        clients.spawn(make_some_nodes(
-            channel,
-            nodes.clone(),
-            next.clone(),
-            load.value_bytes,
-        ));
+        clients.spawn(make_some_nodes(channel, nodes.clone(), next.clone(), load.value_bytes));
     }
     while let Some(made) = clients.join_next().await {
         made??;
@@ -227,10 +201,7 @@ async fn make_some_nodes(
                 ..PutRequest::default()
             })
         });
-        let request = TxnRequest {
-            success: puts.collect(),
-            ..TxnRequest::default()
-        };
+        let request = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
         let header = client.txn(request).await?.into_inner().header;
         let revision = header.context("a reply without a header")?.revision;
         for node in made {
@@ -244,9 +215,7 @@ fn node_key(node: u64) -> String {
 }
 
 fn put_op(put: PutRequest) -> RequestOp {
-    RequestOp {
-        request: Some(request_op::Request::RequestPut(put)),
-    }
+    RequestOp { request: Some(request_op::Request::RequestPut(put)) }
 }
 
 fn unknown_nodes(load: &Load) -> Nodes {
@@ -423,10 +392,7 @@ impl Shared {
             },
             Work::Txn { puts } => {
                 let success = (0..puts).map(|place| put_op(self.put(number * puts + place)));
-                let request = TxnRequest {
-                    success: success.collect(),
-                    ..TxnRequest::default()
-                };
+                let request = TxnRequest { success: success.collect(), ..TxnRequest::default() };
                 client.txn(request).await?;
             }
             Work::Stm => self.read_and_write(client, number).await?,
@@ -442,20 +408,14 @@ impl Shared {
         number: u64,
         serializable: bool,
     ) -> Result<(), Status> {
-        let request = RangeRequest {
-            key: key(self.scattered(number)).into(),
-            serializable,
-            ..RangeRequest::default()
-        };
+        let request =
+            RangeRequest { key: key(self.scattered(number)).into(), serializable, ..RangeRequest::default() };
         client.range(request).await.map(drop)
     }
 
     async fn read_and_write(&self, client: &mut KvClient<Channel>, number: u64) -> Result<(), Status> {
         let key = Bytes::from(key(self.scattered(number)));
-        let read = RangeRequest {
-            key: key.clone(),
-            ..RangeRequest::default()
-        };
+        let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let found = client.range(read).await?.into_inner();
         let mut revision = txn::revision_of(&found.kvs)?;
         loop {
@@ -515,31 +475,21 @@ impl Lease {
 
     async fn grant(channel: Channel) -> Result<Self, Status> {
         let mut client = LeaseClient::new(channel);
-        let request = LeaseGrantRequest {
-            ttl: Self::TTL,
-            ..LeaseGrantRequest::default()
-        };
+        let request = LeaseGrantRequest { ttl: Self::TTL, ..LeaseGrantRequest::default() };
         let id = client.lease_grant(request).await?.into_inner().id;
         let (requests, outgoing) = mpsc::channel(1);
         let first = LeaseKeepAliveRequest { id };
         // Some servers answer a stream only once something has come on it.
         let _ = requests.send(first).await;
         let replies = client.lease_keep_alive(ReceiverStream::new(outgoing)).await?;
-        let mut lease = Self {
-            id,
-            requests,
-            replies: replies.into_inner(),
-        };
+        let mut lease = Self { id, requests, replies: replies.into_inner() };
         lease.reply().await?;
         Ok(lease)
     }
 
     async fn keep_alive(&mut self) -> Result<(), Status> {
         let request = LeaseKeepAliveRequest { id: self.id };
-        self.requests
-            .send(request)
-            .await
-            .map_err(|_| Status::unavailable("the stream has ended"))?;
+        self.requests.send(request).await.map_err(|_| Status::unavailable("the stream has ended"))?;
         self.reply().await
     }
 
@@ -574,8 +524,7 @@ mod tests {
             let keys = keys.clone();
             async move {
                 let body = request.into_body().collect().await?.to_bytes();
-                keys.lock()
-                    .insert(PutRequest::decode(&body[MESSAGE_HEAD_BYTES..])?.key);
+                keys.lock().insert(PutRequest::decode(&body[MESSAGE_HEAD_BYTES..])?.key);
                 anyhow::Ok(empty_reply())
             }
         });

@@ -85,18 +85,11 @@ async fn grant_some(
     for number in numbers {
         // Seconds are whole, so that leases end within one second.
         let left = end.saturating_duration_since(Instant::now()).as_secs().max(1);
-        let request = LeaseGrantRequest {
-            ttl: left as i64,
-            ..LeaseGrantRequest::default()
-        };
+        let request = LeaseGrantRequest { ttl: left as i64, ..LeaseGrantRequest::default() };
         let lease = leases.lease_grant(request).await?.into_inner();
         let ends = Instant::now() + Duration::from_secs(lease.ttl.unsigned_abs());
         let key = format!("expiry/{number:012}").into_bytes();
-        let request = PutRequest {
-            key: key.clone().into(),
-            lease: lease.id,
-            ..PutRequest::default()
-        };
+        let request = PutRequest { key: key.clone().into(), lease: lease.id, ..PutRequest::default() };
         client.put(request).await?;
         granted.push((key, ends));
     }
@@ -112,9 +105,7 @@ pub async fn run(channel: &Channel, granted: Granted) -> anyhow::Result<Summary>
         range_end: "expiry0".into(),
         ..WatchCreateRequest::default()
     };
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     requests.send(request).await.context("the stream has ended")?;
     let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let mut replies = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
@@ -128,11 +119,7 @@ pub async fn run(channel: &Channel, granted: Granted) -> anyhow::Result<Summary>
         let reply = reply?.context("the stream has ended")?;
         for event in reply.events {
             let event = Event::decode(event)?;
-            let key = event
-                .kv
-                .as_ref()
-                .map(|pair| pair.key.to_vec())
-                .unwrap_or_default();
+            let key = event.kv.as_ref().map(|pair| pair.key.to_vec()).unwrap_or_default();
             if event.r#type() == EventType::Delete
                 && let Some(end) = ends.remove(&key)
             {

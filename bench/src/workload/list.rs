@@ -47,10 +47,7 @@ pub async fn list(
     time_max: Duration,
 ) -> anyhow::Result<Summary> {
     let mut client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    let count = RangeRequest {
-        count_only: true,
-        ..everything()
-    };
+    let count = RangeRequest { count_only: true, ..everything() };
     // Rows before may have put more keys than this one needs.
     let keys = client.range(count).await?.into_inner().count.unsigned_abs();
     let mut summary = Summary::default();
@@ -73,11 +70,7 @@ pub async fn list(
 }
 
 fn everything() -> RangeRequest {
-    RangeRequest {
-        key: "bench/".into(),
-        range_end: "bench0".into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: "bench/".into(), range_end: "bench0".into(), ..RangeRequest::default() }
 }
 
 async fn streamed(client: &mut KvClient<Channel>) -> anyhow::Result<u64> {
@@ -97,12 +90,7 @@ pub async fn paged(
 ) -> anyhow::Result<u64> {
     let (mut key, mut revision, mut found) = (range.key.clone(), 0, 0);
     loop {
-        let request = RangeRequest {
-            key: key.clone(),
-            limit: page_keys,
-            revision,
-            ..range.clone()
-        };
+        let request = RangeRequest { key: key.clone(), limit: page_keys, revision, ..range.clone() };
         let reply = client.range(request).await?.into_inner();
         found += reply.kvs.len() as u64;
         if reply.kvs.len() as i64 >= reply.count {

@@ -49,10 +49,7 @@ mod tests {
     #[test]
     fn puts_and_deletes_are_read_and_a_bad_line_is_named() {
         let text = "{\"rev\":2,\"type\":\"PUT\",\"key\":\"aw==\",\"value\":\"dg==\"}\n{\"type\":\"DELETE\",\"key\":\"aw==\"}\n";
-        let change = |value: Option<&'static str>| Change {
-            key: "k".into(),
-            value: value.map(Bytes::from),
-        };
+        let change = |value: Option<&'static str>| Change { key: "k".into(), value: value.map(Bytes::from) };
         assert_eq!(parse(text).unwrap(), [change(Some("v")), change(None)]);
         let error = parse(&format!("{text}{{}}")).unwrap_err();
         assert_eq!(error.to_string(), "line 3 of the history");

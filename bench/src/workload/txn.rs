@@ -28,16 +28,11 @@ pub fn put_if_unchanged(key: &Bytes, revision: i64, value: Bytes) -> TxnRequest 
 
 /// A write if the key is still as of `revision` (0: not there), otherwise a read of it.
 pub fn if_unchanged(key: &Bytes, revision: i64, write: Write) -> TxnRequest {
-    let op = |request| RequestOp {
-        request: Some(request),
-    };
+    let op = |request| RequestOp { request: Some(request) };
     let write = match write {
-        Write::Put(value, lease) => Request::RequestPut(PutRequest {
-            key: key.clone(),
-            value,
-            lease,
-            ..PutRequest::default()
-        }),
+        Write::Put(value, lease) => {
+            Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() })
+        }
         Write::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
             key: key.clone(),
             ..DeleteRangeRequest::default()

@@ -81,22 +81,15 @@ struct Shared {
 impl Watching {
     /// Creates all watchers and returns when they have been confirmed.
     pub async fn open(channels: &[Channel], settings: &Fanout) -> anyhow::Result<Self> {
-        anyhow::ensure!(
-            settings.watchers.is_multiple_of(settings.keys),
-            "every key needs as many watchers"
-        );
+        anyhow::ensure!(settings.watchers.is_multiple_of(settings.keys), "every key needs as many watchers");
         let shared = Arc::new(Shared {
             started: Instant::now(),
             arrived: AtomicU64::new(0),
             next: AtomicU64::new(0),
             ended: tokio::sync::watch::Sender::new(false),
         });
-        let mut watching = Self {
-            settings: settings.clone(),
-            shared,
-            streams: JoinSet::new(),
-            requests: Vec::new(),
-        };
+        let mut watching =
+            Self { settings: settings.clone(), shared, streams: JoinSet::new(), requests: Vec::new() };
         for stream in 0..settings.streams {
             let channel = channels[stream as usize % channels.len()].clone();
             let numbers = (0..settings.watchers).filter(|number| number % settings.streams == stream);
@@ -147,13 +140,8 @@ async fn open_stream(
     let expected = keys.len();
     let create = async move {
         for key in keys {
-            let create = WatchCreateRequest {
-                key: key.into(),
-                ..WatchCreateRequest::default()
-            };
-            let request = WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create)),
-            };
+            let create = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             creating.send(request).await.context("the stream has ended")?;
         }
         anyhow::Ok(())
@@ -163,11 +151,7 @@ async fn open_stream(
         let mut replies = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
         for _ in 0..expected {
             let reply = replies.message().await?.context("the stream has ended")?;
-            anyhow::ensure!(
-                reply.created && !reply.canceled,
-                "not created: {}",
-                reply.cancel_reason
-            );
+            anyhow::ensure!(reply.created && !reply.canceled, "not created: {}", reply.cancel_reason);
         }
         anyhow::Ok(replies)
     };
@@ -189,13 +173,9 @@ async fn receive(shared: Arc<Shared>, mut replies: Streaming<WatchResponse>) -> 
             let event = Event::decode(event.clone())?;
             let value = event.kv.map(|pair| pair.value).unwrap_or_default();
             let sent = value.first_chunk().context("a value without a time")?;
-            sum.took(Duration::from_micros(
-                now.saturating_sub(u64::from_be_bytes(*sent)),
-            ));
+            sum.took(Duration::from_micros(now.saturating_sub(u64::from_be_bytes(*sent))));
         }
-        shared
-            .arrived
-            .fetch_add(reply.events.len() as u64, Ordering::Relaxed);
+        shared.arrived.fetch_add(reply.events.len() as u64, Ordering::Relaxed);
     }
 }
 
@@ -267,9 +247,7 @@ async fn catch_up(
         ..WatchCreateRequest::default()
     };
     let (requests, outgoing) = mpsc::channel(1);
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     requests.send(request).await.context("the stream has ended")?;
     let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let mut replies = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
@@ -278,9 +256,7 @@ async fn catch_up(
         anyhow::ensure!(!reply.canceled, "canceled: {}", reply.cancel_reason);
         received.set(received.get() + u32::try_from(reply.events.len())?);
         if let Some(last) = reply.events.last() {
-            let pair = Event::decode(last.clone())?
-                .kv
-                .context("an event without a pair")?;
+            let pair = Event::decode(last.clone())?.kv.context("an event without a pair")?;
             if pair.mod_revision >= now {
                 return Ok(());
             }

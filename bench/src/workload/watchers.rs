@@ -27,10 +27,7 @@ pub(crate) fn watch_prefix(prefix: &'static str, start_revision: i64) -> WatchCr
 
 /// Returns a watcher like [`watch_prefix`] that also receives previous values, as those of kube-apiserver do.
 pub(crate) fn watch_with_previous(prefix: &'static str, start_revision: i64) -> WatchCreateRequest {
-    WatchCreateRequest {
-        prev_kv: true,
-        ..watch_prefix(prefix, start_revision)
-    }
+    WatchCreateRequest { prev_kv: true, ..watch_prefix(prefix, start_revision) }
 }
 
 /// The watchers of one stream. Dropping them closes the stream.
@@ -57,11 +54,7 @@ impl Watchers {
         }
         let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
         let responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
-        Ok(Self {
-            count,
-            requests,
-            responses,
-        })
+        Ok(Self { count, requests, responses })
     }
 
     /// Opens a stream, and waits until `watchers` are created. None of them may have past events.

@@ -34,20 +34,13 @@ impl Client {
     /// A client of `endpoint` (`host:port`). Every unary call fails after [`PROMPTLY`].
     pub fn of(endpoint: &str) -> Client {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("host:port is a valid URI");
-        Client {
-            channel: endpoint
-                .connect_timeout(PROMPTLY)
-                .timeout(PROMPTLY)
-                .connect_lazy(),
-        }
+        Client { channel: endpoint.connect_timeout(PROMPTLY).timeout(PROMPTLY).connect_lazy() }
     }
 
     /// A client of `endpoint` that calls itself `agent`.
     pub fn with_user_agent(endpoint: &str, agent: &str) -> Client {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("host:port is a valid URI");
-        Client {
-            channel: endpoint.user_agent(agent).expect("ASCII").connect_lazy(),
-        }
+        Client { channel: endpoint.user_agent(agent).expect("ASCII").connect_lazy() }
     }
 
     /// Returns the connection, for a service that has no method here.
@@ -109,12 +102,7 @@ impl Client {
 
     /// Puts a pair and returns the new revision.
     pub async fn put(&self, key: &str, value: &str) -> i64 {
-        self.put_request(put(key, value))
-            .await
-            .expect("put succeeds")
-            .header
-            .expect("header")
-            .revision
+        self.put_request(put(key, value)).await.expect("put succeeds").header.expect("header").revision
     }
 
     /// Calls Put.
@@ -135,12 +123,7 @@ impl Client {
 
     /// Deletes one key and returns the revision after.
     pub async fn delete(&self, key: &str) -> i64 {
-        self.delete_request(delete(key))
-            .await
-            .expect("delete succeeds")
-            .header
-            .expect("header")
-            .revision
+        self.delete_request(delete(key)).await.expect("delete succeeds").header.expect("header").revision
     }
 
     /// Calls DeleteRange.
@@ -158,32 +141,18 @@ impl Client {
 
     /// Runs `ops` unconditionally.
     pub async fn run(&self, ops: Vec<Op>) -> Result<pb::TxnResponse, Status> {
-        self.txn(pb::TxnRequest {
-            success: ops.into_iter().map(request_op).collect(),
-            ..Default::default()
-        })
-        .await
+        self.txn(pb::TxnRequest { success: ops.into_iter().map(request_op).collect(), ..Default::default() })
+            .await
     }
 
     /// Calls Compact, without waiting for the rows to be deleted.
     pub async fn compact(&self, revision: i64) -> Result<pb::CompactionResponse, Status> {
-        self.kv()
-            .compact(pb::CompactionRequest {
-                revision,
-                physical: false,
-            })
-            .await
-            .map(Response::into_inner)
+        self.kv().compact(pb::CompactionRequest { revision, physical: false }).await.map(Response::into_inner)
     }
 
     /// The newest revision of the cluster.
     pub async fn revision(&self) -> i64 {
-        self.range(single("no such key"))
-            .await
-            .expect("range succeeds")
-            .header
-            .expect("header")
-            .revision
+        self.range(single("no such key")).await.expect("range succeeds").header.expect("header").revision
     }
 
     /// Grants a lease for `ttl` seconds with an id of the server's choice, and returns that.
@@ -193,53 +162,34 @@ impl Client {
 
     /// Calls LeaseGrant. `ttl` is in seconds.
     pub async fn grant_request(&self, ttl: i64, id: i64) -> Result<pb::LeaseGrantResponse, Status> {
-        self.lease()
-            .lease_grant(pb::LeaseGrantRequest { ttl, id })
-            .await
-            .map(Response::into_inner)
+        self.lease().lease_grant(pb::LeaseGrantRequest { ttl, id }).await.map(Response::into_inner)
     }
 
     /// Calls LeaseRevoke.
     pub async fn revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, Status> {
-        self.lease()
-            .lease_revoke(pb::LeaseRevokeRequest { id })
-            .await
-            .map(Response::into_inner)
+        self.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await.map(Response::into_inner)
     }
 
     /// What is left of a lease, with its keys.
     pub async fn time_to_live(&self, id: i64) -> Result<pb::LeaseTimeToLiveResponse, Status> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-        self.lease()
-            .lease_time_to_live(request)
-            .await
-            .map(Response::into_inner)
+        self.lease().lease_time_to_live(request).await.map(Response::into_inner)
     }
 
     /// Calls Status.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
-        self.maintenance()
-            .status(pb::StatusRequest {})
-            .await
-            .map(Response::into_inner)
+        self.maintenance().status(pb::StatusRequest {}).await.map(Response::into_inner)
     }
 
     /// Lists the members, linearizably.
     pub async fn member_list(&self) -> pb::MemberListResponse {
         let request = pb::MemberListRequest { linearizable: true };
-        self.cluster()
-            .member_list(request)
-            .await
-            .expect("member list succeeds")
-            .into_inner()
+        self.cluster().member_list(request).await.expect("member list succeeds").into_inner()
     }
 
     /// Calls HashKV.
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Status> {
-        self.maintenance()
-            .hash_kv(pb::HashKvRequest { revision })
-            .await
-            .map(Response::into_inner)
+        self.maintenance().hash_kv(pb::HashKvRequest { revision }).await.map(Response::into_inner)
     }
 
     /// Adds root, without a password if `password` is empty, and enables auth.
@@ -247,42 +197,27 @@ impl Client {
         let request = pb::AuthUserAddRequest {
             name: "root".into(),
             password: password.into(),
-            options: password
-                .is_empty()
-                .then_some(UserAddOptions { no_password: true }),
+            options: password.is_empty().then_some(UserAddOptions { no_password: true }),
             ..Default::default()
         };
         self.auth().user_add(request).await.expect("a new user");
         let (user, role) = ("root".into(), "root".into());
         let request = pb::AuthUserGrantRoleRequest { user, role };
-        self.auth()
-            .user_grant_role(request)
-            .await
-            .expect("the user exists");
-        self.auth()
-            .auth_enable(pb::AuthEnableRequest {})
-            .await
-            .expect("root exists");
+        self.auth().user_grant_role(request).await.expect("the user exists");
+        self.auth().auth_enable(pb::AuthEnableRequest {}).await.expect("root exists");
     }
 
     /// Logs in, and returns the token.
     pub async fn log_in(&self, user: &str, password: &str) -> Result<String, Status> {
         let (name, password) = (user.into(), password.into());
-        let response = self
-            .auth()
-            .authenticate(pb::AuthenticateRequest { name, password })
-            .await?;
+        let response = self.auth().authenticate(pb::AuthenticateRequest { name, password }).await?;
         Ok(response.into_inner().token)
     }
 
     /// Empties a store that other tests have used.
     pub async fn wipe(&self) {
         self.delete_request(delete_all()).await.expect("delete succeeds");
-        let leases = self
-            .lease()
-            .lease_leases(pb::LeaseLeasesRequest {})
-            .await
-            .expect("leases are listed");
+        let leases = self.lease().lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases are listed");
         for lease in leases.into_inner().leases {
             let _expired_meanwhile = self.revoke(lease.id).await;
         }
@@ -291,37 +226,22 @@ impl Client {
 
 /// A put of a pair without any option.
 pub fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: bytes(key),
-        value: bytes(value),
-        ..Default::default()
-    }
+    pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
 /// A put of any bytes, attached to `lease` unless that is 0.
 pub fn put_leased(key: &str, value: impl Into<Bytes>, lease: i64) -> pb::PutRequest {
-    pb::PutRequest {
-        value: value.into(),
-        lease,
-        ..put(key, "")
-    }
+    pb::PutRequest { value: value.into(), lease, ..put(key, "") }
 }
 
 /// A read of one key.
 pub fn single(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: bytes(key),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: bytes(key), ..Default::default() }
 }
 
 /// A read of every key `from <= key < to`.
 pub fn between(from: &str, to: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: bytes(from),
-        range_end: bytes(to),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: bytes(from), range_end: bytes(to), ..Default::default() }
 }
 
 /// A read of every key.
@@ -331,19 +251,12 @@ pub fn everything() -> pb::RangeRequest {
 
 /// A deletion of one key.
 pub fn delete(key: &str) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: bytes(key),
-        ..Default::default()
-    }
+    pb::DeleteRangeRequest { key: bytes(key), ..Default::default() }
 }
 
 /// A deletion of every key `from <= key < to`.
 pub fn delete_between(from: &str, to: &str) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: bytes(from),
-        range_end: bytes(to),
-        ..Default::default()
-    }
+    pb::DeleteRangeRequest { key: bytes(from), range_end: bytes(to), ..Default::default() }
 }
 
 /// A deletion of every key.
@@ -363,10 +276,7 @@ pub fn bytes(text: &str) -> Bytes {
 
 /// The pairs of a reply.
 pub fn kv_pairs(encoded: &[Bytes]) -> Vec<KeyValue> {
-    encoded
-        .iter()
-        .map(|pair| KeyValue::decode(pair.clone()).expect("a reply holds valid pairs"))
-        .collect()
+    encoded.iter().map(|pair| KeyValue::decode(pair.clone()).expect("a reply holds valid pairs")).collect()
 }
 
 /// The keys of a reply, as text.
@@ -388,9 +298,7 @@ pub fn pair(encoded: &Bytes) -> Option<KeyValue> {
 pub fn with_metadata<T>(message: T, metadata: Option<(&'static str, &str)>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some((name, value)) = metadata {
-        request
-            .metadata_mut()
-            .insert(name, value.parse().expect("tests use ASCII metadata"));
+        request.metadata_mut().insert(name, value.parse().expect("tests use ASCII metadata"));
     }
     request
 }

@@ -142,10 +142,7 @@ impl Cluster {
     /// Returns a member's status, or `None` if it does not respond within 3 s.
     pub async fn status(&self, index: usize) -> Option<pb::StatusResponse> {
         let client = self.client(index);
-        tokio::time::timeout(PROBE_TIMEOUT, client.status())
-            .await
-            .ok()?
-            .ok()
+        tokio::time::timeout(PROBE_TIMEOUT, client.status()).await.ok()?.ok()
     }
 
     /// Returns the index of the leader, once member `of` knows one that responds.

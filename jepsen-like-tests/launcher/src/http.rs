@@ -36,15 +36,7 @@ pub async fn request(to: impl Into<Address>, method: &str, path: &str, body: &st
     let code = code.and_then(|code| code.parse().ok()).expect("a status code");
     // etcd sends a long body in chunks.
     let is_chunked = head.contains("transfer-encoding: chunked");
-    (
-        code,
-        head,
-        if is_chunked {
-            unchunked(body)
-        } else {
-            body.to_owned()
-        },
-    )
+    (code, head, if is_chunked { unchunked(body) } else { body.to_owned() })
 }
 
 fn unchunked(mut rest: &str) -> String {
@@ -67,8 +59,6 @@ pub async fn get(to: impl Into<Address>, path: &str) -> (u16, String) {
 /// labels.
 pub async fn metric(of: impl Into<Address>, series: &str) -> u64 {
     let (_, text) = get(of, "/metrics").await;
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.expect(series).parse().expect("an integer")
 }

@@ -85,7 +85,5 @@ pub fn skip(what: &str) {
     // libtest hides what a passing test prints with `eprintln!`.
     let thread = std::thread::current();
     let line = format!("skipped: {} needs {what}\n", thread.name().unwrap_or("a test"));
-    std::io::stderr()
-        .write_all(line.as_bytes())
-        .expect("standard error is open");
+    std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
 }

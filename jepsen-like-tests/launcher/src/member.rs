@@ -64,9 +64,7 @@ impl Member {
 
     /// Makes `members` the initial cluster of each of them.
     pub fn bootstrap(members: &mut [Self]) {
-        let entries = members
-            .iter()
-            .map(|member| format!("{}={}", member.name, member.peer_url));
+        let entries = members.iter().map(|member| format!("{}={}", member.name, member.peer_url));
         let all = entries.collect::<Vec<_>>().join(",");
         for member in members {
             member.initial_cluster.clone_from(&all);
@@ -83,11 +81,7 @@ impl Member {
         if !self.initial_cluster.is_empty() {
             flags.push(format!("--initial-cluster={}", self.initial_cluster));
         }
-        flags.extend(
-            self.wal_dir
-                .iter()
-                .map(|path| format!("--wal-dir={}", path.display())),
-        );
+        flags.extend(self.wal_dir.iter().map(|path| format!("--wal-dir={}", path.display())));
         [&flags[..], &self.flags].concat()
     }
 
@@ -106,10 +100,7 @@ impl Member {
     /// log.
     pub fn spawn(&mut self, command: &mut Command) {
         assert!(self.process.is_none(), "{} is running", self.name);
-        self.process = Some(Process::spawn(
-            command.args(self.server_flags()),
-            &self.log_path(),
-        ));
+        self.process = Some(Process::spawn(command.args(self.server_flags()), &self.log_path()));
     }
 
     /// Like [`Member::spawn`], but empties the log first.
@@ -149,10 +140,7 @@ impl Member {
     /// As [`Member::restore`], and keeps the snapshot's revision and history, as etcd's tools do by default.
     pub fn restore_unchanged(&self, tool: &Path, line: &str) -> Result<String, String> {
         let is_of_etcd = tool.ends_with("etcdutl") || tool.ends_with("etcdctl");
-        outcome(
-            self.restoring(tool, line)
-                .args((!is_of_etcd).then_some("--keep-revision")),
-        )
+        outcome(self.restoring(tool, line).args((!is_of_etcd).then_some("--keep-revision")))
     }
 
     fn log_path(&self) -> PathBuf {
@@ -201,12 +189,7 @@ impl Member {
     pub async fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::TERM.as_raw());
         let status = self.ended().await;
-        assert_ne!(
-            status.signal(),
-            Some(Signal::ABORT.as_raw()),
-            "{} has aborted",
-            self.name
-        );
+        assert_ne!(status.signal(), Some(Signal::ABORT.as_raw()), "{} has aborted", self.name);
         status
     }
 
@@ -233,11 +216,7 @@ impl Member {
     /// Connects to the client port. A call on the connection fails after [`PATIENCE`].
     pub async fn channel(&self) -> Channel {
         let endpoint = Endpoint::from_shared(self.client_url.clone()).expect("a URL");
-        endpoint
-            .timeout(PATIENCE)
-            .connect()
-            .await
-            .expect("the member listens")
+        endpoint.timeout(PATIENCE).connect().await.expect("the member listens")
     }
 
     /// Returns the [`http::metric`] `series` of the client port.

@@ -24,41 +24,26 @@ impl Client {
     }
 
     async fn add_member(&self, urls: &[&str], is_learner: bool) -> Result<pb::MemberAddResponse, Status> {
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: owned(urls),
-            is_learner,
-        };
+        let request = pb::MemberAddRequest { peer_ur_ls: owned(urls), is_learner };
         self.cluster().member_add(request).await.map(Response::into_inner)
     }
 
     /// Calls MemberPromote.
     pub async fn promote_member(&self, id: u64) -> Result<pb::MemberPromoteResponse, Status> {
         let request = pb::MemberPromoteRequest { id };
-        self.cluster()
-            .member_promote(request)
-            .await
-            .map(Response::into_inner)
+        self.cluster().member_promote(request).await.map(Response::into_inner)
     }
 
     /// Calls MemberRemove.
     pub async fn remove_member(&self, id: u64) -> Result<pb::MemberRemoveResponse, Status> {
         let request = pb::MemberRemoveRequest { id };
-        self.cluster()
-            .member_remove(request)
-            .await
-            .map(Response::into_inner)
+        self.cluster().member_remove(request).await.map(Response::into_inner)
     }
 
     /// Calls MemberUpdate.
     pub async fn update_member(&self, id: u64, urls: &[&str]) -> Result<pb::MemberUpdateResponse, Status> {
-        let request = pb::MemberUpdateRequest {
-            id,
-            peer_ur_ls: owned(urls),
-        };
-        self.cluster()
-            .member_update(request)
-            .await
-            .map(Response::into_inner)
+        let request = pb::MemberUpdateRequest { id, peer_ur_ls: owned(urls) };
+        self.cluster().member_update(request).await.map(Response::into_inner)
     }
 
     /// Calls Downgrade.
@@ -67,14 +52,8 @@ impl Client {
         action: DowngradeAction,
         version: &str,
     ) -> Result<pb::DowngradeResponse, Status> {
-        let request = pb::DowngradeRequest {
-            action: action.into(),
-            version: version.to_owned(),
-        };
-        self.maintenance()
-            .downgrade(request)
-            .await
-            .map(Response::into_inner)
+        let request = pb::DowngradeRequest { action: action.into(), version: version.to_owned() };
+        self.maintenance().downgrade(request).await.map(Response::into_inner)
     }
 }
 
@@ -84,10 +63,7 @@ fn owned(urls: &[&str]) -> Vec<String> {
 
 /// Returns a loopback URL on which no process listens.
 pub fn unused_url() -> String {
-    format!(
-        "http://127.0.0.1:{}",
-        free_ports(1).expect("a machine has free ports")[0]
-    )
+    format!("http://127.0.0.1:{}", free_ports(1).expect("a machine has free ports")[0])
 }
 
 /// Returns the id that MemberAdd has assigned.
@@ -103,11 +79,7 @@ pub fn ids(members: &[pb::Member]) -> Vec<u64> {
 /// Returns the value of `--initial-cluster` for the added member, which is to be called `name`.
 pub fn initial_cluster(added: &pb::MemberAddResponse, name: &str) -> String {
     let entry = |member: &pb::Member| {
-        let name = if member.id == added_id(added) {
-            name
-        } else {
-            &member.name
-        };
+        let name = if member.id == added_id(added) { name } else { &member.name };
         format!("{name}={}", member.peer_ur_ls[0])
     };
     added.members.iter().map(entry).collect::<Vec<_>>().join(",")

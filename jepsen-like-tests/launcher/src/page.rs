@@ -27,9 +27,7 @@ impl Page {
                 (heading, number) = (line.trim_start_matches('#').trim(), 0);
             } else if let Some((indent, marked_as)) = line.split_once("```") {
                 let body = lines.by_ref().take_while(|line| line.trim() != "```");
-                let text = body
-                    .flat_map(|line| [line.strip_prefix(indent).unwrap_or(line), "\n"])
-                    .collect();
+                let text = body.flat_map(|line| [line.strip_prefix(indent).unwrap_or(line), "\n"]).collect();
                 if marked_as == language {
                     number += 1;
                     blocks.push(Block {

@@ -98,28 +98,16 @@ impl Process {
         if !cfg!(target_os = "linux") {
             let printed =
                 crate::outcome(crate::command("ps").args(["-o", "rss=", "-p", &self.pid().to_string()]));
-            return printed
-                .ok()?
-                .trim()
-                .parse::<u64>()
-                .ok()
-                .map(|kibibytes| kibibytes * 1024);
+            return printed.ok()?.trim().parse::<u64>().ok().map(|kibibytes| kibibytes * 1024);
         }
-        Some(
-            self.status_bytes("VmRSS:")?
-                .saturating_sub(self.translated_bytes()?),
-        )
+        Some(self.status_bytes("VmRSS:")?.saturating_sub(self.translated_bytes()?))
     }
 
     /// Returns the resident bytes of the mappings that are both writable and executable. A native server has
     /// none.
     fn translated_bytes(&self) -> Option<u64> {
         let mappings = std::fs::read_to_string(format!("/proc/{}/smaps", self.pid())).ok()?;
-        mappings
-            .split(" rwxp ")
-            .skip(1)
-            .map(|mapping| field_bytes(mapping, "Rss:"))
-            .sum()
+        mappings.split(" rwxp ").skip(1).map(|mapping| field_bytes(mapping, "Rss:")).sum()
     }
 
     /// Returns the peak of the resident memory in bytes (`VmHWM` of proc(5)), or `None` once the process has

@@ -32,18 +32,12 @@ impl Watching {
         let call = with_metadata(ReceiverStream::new(pending), metadata);
         let mut service = client.watch_service();
         let replies = Replies::of(async move { service.watch(call).await });
-        Watching {
-            requests: Some(requests),
-            replies,
-        }
+        Watching { requests: Some(requests), replies }
     }
 
     /// Sends one request.
     pub async fn send(&self, union: RequestUnion) {
-        self.send_raw(pb::WatchRequest {
-            request_union: Some(union),
-        })
-        .await;
+        self.send_raw(pb::WatchRequest { request_union: Some(union) }).await;
     }
 
     /// Sends a request that may be empty.
@@ -64,10 +58,7 @@ impl Watching {
 
     /// The next reply.
     pub async fn next(&mut self) -> pb::WatchResponse {
-        self.next_or_end()
-            .await
-            .expect("the stream is open")
-            .expect("the stream has not failed")
+        self.next_or_end().await.expect("the stream is open").expect("the stream has not failed")
     }
 
     /// Asks for a watcher and returns the reply to that.
@@ -79,23 +70,18 @@ impl Watching {
     /// Creates a watcher that must be accepted and returns its id.
     pub async fn created(&mut self, request: pb::WatchCreateRequest) -> i64 {
         let reply = self.create(request).await;
-        assert!(
-            reply.created && !reply.canceled && reply.events.is_empty(),
-            "{reply:?}"
-        );
+        assert!(reply.created && !reply.canceled && reply.events.is_empty(), "{reply:?}");
         reply.watch_id
     }
 
     /// Sends a request to cancel a watcher.
     pub async fn cancel(&self, watch_id: i64) {
-        self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }))
-            .await;
+        self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
     }
 
     /// Sends a request for a progress notification.
     pub async fn ask_progress(&self) {
-        self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
-            .await;
+        self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
     }
 
     /// The events of the next `count` or more events, in the short form of [`short`].
@@ -130,17 +116,10 @@ pub fn short(event: &Event) -> String {
 
 /// A watcher of one key, from now on.
 pub fn on_key(key: &str) -> pb::WatchCreateRequest {
-    pb::WatchCreateRequest {
-        key: bytes(key),
-        ..Default::default()
-    }
+    pb::WatchCreateRequest { key: bytes(key), ..Default::default() }
 }
 
 /// A watcher of `from <= key < to`, from now on.
 pub fn on_range(from: &str, to: &str) -> pb::WatchCreateRequest {
-    pb::WatchCreateRequest {
-        key: bytes(from),
-        range_end: bytes(to),
-        ..Default::default()
-    }
+    pb::WatchCreateRequest { key: bytes(from), range_end: bytes(to), ..Default::default() }
 }

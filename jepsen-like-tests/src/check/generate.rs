@@ -60,17 +60,11 @@ fn request(random: &mut StdRng, script: &Script, keys: u32, value: usize) -> Req
             cas(&key, if random.random_bool(0.7) { &old } else { "other" }, &value)
         }
         16 => delete(&key),
-        17 => Request::Range(Range {
-            limit: 3,
-            ..everything()
-        }),
+        17 => Request::Range(Range { limit: 3, ..everything() }),
         _ => {
             let other = format!("k{}", keys + random.random_range(0..keys));
             let ops = vec![put_op(&key, &value), get_op(&key), put_op(&other, &value)];
-            Request::Txn(Txn {
-                success: ops,
-                ..Txn::default()
-            })
+            Request::Txn(Txn { success: ops, ..Txn::default() })
         }
     }
 }
@@ -87,11 +81,7 @@ fn observe(script: &mut Script) {
         script.on_response(
             end,
             stream,
-            WatchResponse {
-                header: header(revision),
-                events,
-                ..WatchResponse::default()
-            },
+            WatchResponse { header: header(revision), events, ..WatchResponse::default() },
         );
     }
     script.on_stream(end, stream, StreamEvent::ProgressRequest);
@@ -113,15 +103,12 @@ pub(crate) fn make_one_read_stale(script: &mut Script, random: &mut StdRng) -> b
             continue;
         }
         // The newest write of the key that had returned when the read was called.
-        let returned = script
-            .lines
-            .iter()
-            .filter_map(|other| match (&other.request, &other.outcome) {
-                (Request::Put(put), Outcome::Ok(Response::Put(done))) if put.key == range.key => {
-                    (other.ret < line.call).then_some(done.header.revision)
-                }
-                _ => None,
-            });
+        let returned = script.lines.iter().filter_map(|other| match (&other.request, &other.outcome) {
+            (Request::Put(put), Outcome::Ok(Response::Put(done))) if put.key == range.key => {
+                (other.ret < line.call).then_some(done.header.revision)
+            }
+            _ => None,
+        });
         let Some(known) = returned.max() else { continue };
         let mut stale = script.model.range(range, known - 1);
         // An unknown delete may explain that a key is gone, for all the search can tell.

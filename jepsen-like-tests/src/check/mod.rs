@@ -99,11 +99,7 @@ pub struct Evidence<'a> {
 impl<'a> Evidence<'a> {
     /// Collects the evidence of one run.
     pub fn new(history: &'a History, members: &'a [MemberSummary]) -> Self {
-        Self {
-            history,
-            operations: history.operations(),
-            members,
-        }
+        Self { history, operations: history.operations(), members }
     }
 }
 
@@ -186,10 +182,7 @@ pub fn describe(operation: &Operation) -> String {
         Outcome::Unknown { .. } => "unknown".to_owned(),
     };
     let request = describe_request(&operation.request);
-    format!(
-        "call {} (client {}: {request}, {outcome})",
-        operation.id, operation.client
-    )
+    format!("call {} (client {}: {request}, {outcome})", operation.id, operation.client)
 }
 
 fn describe_request(request: &Request) -> String {
@@ -214,9 +207,5 @@ fn describe_request(request: &Request) -> String {
 
 /// Nanoseconds as seconds with milliseconds, for explanations.
 pub(crate) fn seconds(nanoseconds: u64) -> String {
-    format!(
-        "{}.{:03} s",
-        nanoseconds / 1_000_000_000,
-        nanoseconds / 1_000_000 % 1000
-    )
+    format!("{}.{:03} s", nanoseconds / 1_000_000_000, nanoseconds / 1_000_000 % 1000)
 }

@@ -37,40 +37,23 @@ pub(crate) struct Script {
 }
 
 pub(crate) fn put(key: &str, value: &str) -> Request {
-    Request::Put(Put {
-        key: key.into(),
-        value: value.into(),
-        ..Put::default()
-    })
+    Request::Put(Put { key: key.into(), value: value.into(), ..Put::default() })
 }
 
 pub(crate) fn get(key: &str) -> Request {
-    Request::Range(Range {
-        key: key.into(),
-        ..Range::default()
-    })
+    Request::Range(Range { key: key.into(), ..Range::default() })
 }
 
 pub(crate) fn everything() -> Range {
-    Range {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        ..Range::default()
-    }
+    Range { key: "\0".into(), range_end: "\0".into(), ..Range::default() }
 }
 
 pub(crate) fn delete(key: &str) -> Request {
-    Request::DeleteRange(DeleteRange {
-        key: key.into(),
-        ..DeleteRange::default()
-    })
+    Request::DeleteRange(DeleteRange { key: key.into(), ..DeleteRange::default() })
 }
 
 pub(crate) fn compact(revision: i64) -> Request {
-    Request::Compact(Compact {
-        revision,
-        physical: false,
-    })
+    Request::Compact(Compact { revision, physical: false })
 }
 
 pub(crate) fn grant(id: i64, ttl: i64) -> Request {
@@ -86,43 +69,22 @@ pub(crate) fn keep_alive(id: i64) -> Request {
 }
 
 pub(crate) fn put_leased(key: &str, value: &str, lease: i64) -> Request {
-    Request::Put(Put {
-        key: key.into(),
-        value: value.into(),
-        lease,
-        ..Put::default()
-    })
+    Request::Put(Put { key: key.into(), value: value.into(), lease, ..Put::default() })
 }
 
 pub(crate) fn put_op(key: &str, value: &str) -> TxnOp {
-    TxnOp::Put(Put {
-        key: key.into(),
-        value: value.into(),
-        ..Put::default()
-    })
+    TxnOp::Put(Put { key: key.into(), value: value.into(), ..Put::default() })
 }
 
 pub(crate) fn get_op(key: &str) -> TxnOp {
-    TxnOp::Range(Range {
-        key: key.into(),
-        ..Range::default()
-    })
+    TxnOp::Range(Range { key: key.into(), ..Range::default() })
 }
 
 /// If `key` holds `old`, put `new`; else read it.
 pub(crate) fn cas(key: &str, old: &str, new: &str) -> Request {
     let target = CompareTarget::Value(old.into());
-    let compare = Compare {
-        key: key.into(),
-        target,
-        result: CompareResult::Equal,
-        ..Compare::default()
-    };
-    Request::Txn(Txn {
-        compare: vec![compare],
-        success: vec![put_op(key, new)],
-        failure: vec![get_op(key)],
-    })
+    let compare = Compare { key: key.into(), target, result: CompareResult::Equal, ..Compare::default() };
+    Request::Txn(Txn { compare: vec![compare], success: vec![put_op(key, new)], failure: vec![get_op(key)] })
 }
 
 impl Script {
@@ -130,66 +92,35 @@ impl Script {
     pub(crate) fn ok(&mut self, call: u64, ret: u64, request: Request) -> usize {
         // The model keeps all history, so that later lines can still look back.
         let mut response = if let Request::Compact(_) = request {
-            Response::Compact(HeaderResponse {
-                header: header(self.model.revision),
-            })
+            Response::Compact(HeaderResponse { header: header(self.model.revision) })
         } else {
             let applied = self.model.apply(&request);
             applied.expect("the script asks what is allowed").response
         };
         let revision = response.header().revision;
-        *header_of(&mut response) = Header {
-            cluster_id: 9,
-            member_id: 1,
-            revision,
-            raft_term: 1,
-        };
+        *header_of(&mut response) = Header { cluster_id: 9, member_id: 1, revision, raft_term: 1 };
         self.line(call, ret, request, Outcome::Ok(response))
     }
 
     /// A call that is unknown to its client but took effect.
     pub(crate) fn unknown(&mut self, call: u64, request: Request) -> usize {
-        self.model
-            .apply(&request)
-            .expect("the script asks what is allowed");
+        self.model.apply(&request).expect("the script asks what is allowed");
         self.lost(call, request)
     }
 
     /// A call that is unknown to its client and never took effect.
     pub(crate) fn lost(&mut self, call: u64, request: Request) -> usize {
-        self.line(
-            call,
-            call + 1,
-            request,
-            Outcome::Unknown {
-                code: 14,
-                text: "gone".into(),
-            },
-        )
+        self.line(call, call + 1, request, Outcome::Unknown { code: 14, text: "gone".into() })
     }
 
     /// A call that is rejected.
     pub(crate) fn failed(&mut self, call: u64, ret: u64, request: Request, text: &str) -> usize {
-        self.line(
-            call,
-            ret,
-            request,
-            Outcome::Failed {
-                code: 3,
-                text: text.into(),
-            },
-        )
+        self.line(call, ret, request, Outcome::Failed { code: 3, text: text.into() })
     }
 
     pub(crate) fn line(&mut self, call: u64, ret: u64, request: Request, outcome: Outcome) -> usize {
         let client = self.lines.len() as u32 % 7;
-        self.lines.push(Line {
-            call: call * MS,
-            ret: ret * MS,
-            client,
-            request,
-            outcome,
-        });
+        self.lines.push(Line { call: call * MS, ret: ret * MS, client, request, outcome });
         self.lines.len() - 1
     }
 
@@ -211,12 +142,7 @@ impl Script {
     }
 
     pub(crate) fn restart(&mut self, at: u64, id: u64) {
-        self.extra.push(Record::Process(Process {
-            at: at * MS,
-            member: 0,
-            id,
-            up: true,
-        }));
+        self.extra.push(Record::Process(Process { at: at * MS, member: 0, id, up: true }));
     }
 
     /// Opens a new stream.
@@ -243,11 +169,7 @@ impl Script {
     /// Asks for a watcher and gets it, id 0.
     pub(crate) fn watch(&mut self, at: u64, stream: u64, watcher: u64, request: WatchCreate, revision: i64) {
         self.on_stream(at, stream, StreamEvent::Create { watcher, request });
-        let created = WatchResponse {
-            created: true,
-            header: header(revision),
-            ..WatchResponse::default()
-        };
+        let created = WatchResponse { created: true, header: header(revision), ..WatchResponse::default() };
         self.on_response(at, stream, created);
     }
 
@@ -259,11 +181,7 @@ impl Script {
                 self.on_response(
                     at,
                     stream,
-                    WatchResponse {
-                        header: header(*revision),
-                        events,
-                        ..WatchResponse::default()
-                    },
+                    WatchResponse { header: header(*revision), events, ..WatchResponse::default() },
                 );
             }
         }
@@ -273,11 +191,8 @@ impl Script {
     pub(crate) fn events(&self, request: &WatchCreate, revision: i64) -> Vec<Event> {
         let mut events = self.model.events_after(revision - 1);
         events.retain(|event| {
-            let dropped = if event.kind == crate::history::EventKind::Put {
-                request.no_put
-            } else {
-                request.no_delete
-            };
+            let dropped =
+                if event.kind == crate::history::EventKind::Put { request.no_put } else { request.no_delete };
             event.kv.mod_revision == revision
                 && in_range(&request.key, &request.range_end, &event.kv.key)
                 && !dropped
@@ -293,22 +208,12 @@ impl Script {
         let mut timed: Vec<(u64, u8, Record)> = Vec::new();
         for (id, line) in self.lines.iter().enumerate() {
             let (id, client) = (id as u64, line.client);
-            let call = Call {
-                at: line.call,
-                id,
-                client,
-                member: self.member,
-                request: line.request.clone(),
-            };
+            let call = Call { at: line.call, id, client, member: self.member, request: line.request.clone() };
             timed.push((line.call, 0, Record::Call(call)));
             timed.push((
                 line.ret,
                 2,
-                Record::Return(Return {
-                    at: line.ret,
-                    id,
-                    outcome: line.outcome.clone(),
-                }),
+                Record::Return(Return { at: line.ret, id, outcome: line.outcome.clone() }),
             ));
         }
         for record in &self.extra {
@@ -324,9 +229,7 @@ impl Script {
             timed.push((at, 1, record.clone()));
         }
         timed.sort_by_key(|(at, rank, _)| (*at, *rank));
-        History {
-            records: timed.into_iter().map(|(_, _, record)| record).collect(),
-        }
+        History { records: timed.into_iter().map(|(_, _, record)| record).collect() }
     }
 
     /// What a checker says about it.
@@ -337,21 +240,11 @@ impl Script {
 }
 
 pub(crate) fn header(revision: i64) -> Header {
-    Header {
-        cluster_id: 9,
-        member_id: 1,
-        revision,
-        raft_term: 1,
-    }
+    Header { cluster_id: 9, member_id: 1, revision, raft_term: 1 }
 }
 
 pub(crate) fn all_keys() -> WatchCreate {
-    WatchCreate {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        start_revision: 1,
-        ..WatchCreate::default()
-    }
+    WatchCreate { key: "\0".into(), range_end: "\0".into(), start_revision: 1, ..WatchCreate::default() }
 }
 
 pub(crate) fn header_of(response: &mut Response) -> &mut Header {

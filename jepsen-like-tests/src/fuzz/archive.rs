@@ -15,12 +15,7 @@ pub(super) fn read(bytes: &[u8]) {
         let layout = empty_buckets(Writer::measure())?;
         empty_buckets(Writer::new(&mut file, layout)?)?;
         let snapshot = Database::open(&ReadOnlyDisk::with_file(name, file)?, name)?;
-        anyhow::Ok(Merge::new(
-            &snapshot,
-            tempfile::tempfile()?,
-            Arc::new(|_, _| true),
-            &mut |_| (),
-        )?)
+        anyhow::Ok(Merge::new(&snapshot, tempfile::tempfile()?, Arc::new(|_, _| true), &mut |_| ())?)
     };
     kelson_member::archive::testing::read_anything(bytes, empty().expect("temporary files work"));
 }

@@ -28,28 +28,20 @@ const CHANGES_MAX: usize = 8;
 fn disk_with(name: &str, bytes: &[u8]) -> FaultyDisk {
     let disk = FaultyDisk::new();
     disk.create_directory(Path::new(DIRECTORY)).expect("a fresh disk");
-    let file = disk
-        .open(&Path::new(DIRECTORY).join(name), true)
-        .expect("a fresh disk");
+    let file = disk.open(&Path::new(DIRECTORY).join(name), true).expect("a fresh disk");
     file.write_all_at(bytes, 0).expect("a fresh disk");
     disk
 }
 
 fn open_store(disk: FaultyDisk) -> Store {
-    let options = StoreOptions {
-        database: DATABASE.into(),
-        cache: CacheBudget::default(),
-    };
+    let options = StoreOptions { database: DATABASE.into(), cache: CacheBudget::default() };
     Store::open(Arc::new(disk), options).expect("what was imported opens")
 }
 
 fn export(store: &Store) -> Vec<u8> {
     let export = Export::pin(store.reader().tables()).expect("a sound store");
     let mut file = Vec::new();
-    export
-        .measure(&mut |_| Ok(()))
-        .and_then(|export| export.write(&mut file))
-        .expect("a sound store");
+    export.measure(&mut |_| Ok(())).and_then(|export| export.write(&mut file)).expect("a sound store");
     file
 }
 
@@ -61,10 +53,7 @@ static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let command = match index {
             0 => Command::LeaseGrant { id: 7, ttl: 60 },
             12 => Command::Compact { revision: 8 },
-            7 | 14 | 21 => Command::DeleteRange(DeleteRange {
-                key,
-                ..DeleteRange::default()
-            }),
+            7 | 14 | 21 => Command::DeleteRange(DeleteRange { key, ..DeleteRange::default() }),
             _ => Command::Put(Put {
                 key,
                 value: vec![1; if index == 29 { 33_000 } else { 3 }].into(),
@@ -72,19 +61,9 @@ static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| {
                 ..Put::default()
             }),
         };
-        let id = CommandId {
-            origin: 1,
-            session: 1,
-            seq: index,
-        };
-        let batch = encode_batch([&Proposal {
-            id,
-            low: index,
-            command,
-        }]);
-        store
-            .apply_batch(LogPosition { term: 1, index }, &batch, &mut ())
-            .expect("a fresh store");
+        let id = CommandId { origin: 1, session: 1, seq: index };
+        let batch = encode_batch([&Proposal { id, low: index, command }]);
+        store.apply_batch(LogPosition { term: 1, index }, &batch, &mut ()).expect("a fresh store");
     }
     store.checkpointer().step(true).expect("a fresh store");
     export(&store)
@@ -101,13 +80,7 @@ fn import(file: &[u8], rewrite: Option<Rewrite>) -> Result<Store, Fault> {
         removed_members: Vec::new(),
         rewrite,
     };
-    etcd::import(
-        &source,
-        Arc::new(disk.clone()),
-        Path::new(DATABASE),
-        start,
-        &mut |_| (),
-    )?;
+    etcd::import(&source, Arc::new(disk.clone()), Path::new(DATABASE), start, &mut |_| ())?;
     status.expect("what can be imported has a status");
     Ok(open_store(disk))
 }
@@ -124,13 +97,7 @@ pub(super) fn database(bytes: &[u8]) {
         file[at] = input.byte();
     }
     let is_sound = file == *SNAPSHOT && to_revision.is_none();
-    let store = match import(
-        &file,
-        to_revision.map(|_| Rewrite {
-            bump: 100,
-            to_revision,
-        }),
-    ) {
+    let store = match import(&file, to_revision.map(|_| Rewrite { bump: 100, to_revision })) {
         Ok(store) => store,
         Err(Fault::Damaged { .. } | Fault::Unusable { .. }) if !is_sound => return,
         Err(fault) => panic!("{fault}"),
@@ -138,12 +105,8 @@ pub(super) fn database(bytes: &[u8]) {
     let (reader, mut checkpointer) = (store.reader(), store.checkpointer());
     let all = || Bytes::from_static(&[0]);
     for revision in reader.compacted().unwrap_or(0).max(1)..=reader.revision() {
-        let range = Range {
-            key: all(),
-            range_end: all(),
-            revision: revision.cast_signed(),
-            ..Range::default()
-        };
+        let range =
+            Range { key: all(), range_end: all(), revision: revision.cast_signed(), ..Range::default() };
         let found = reader.view().range(&range).expect("each revision is readable");
         assert_eq!(found.count, found.kvs.len() as u64, "revision {revision}");
     }
@@ -170,13 +133,8 @@ fn put_record(segment: &mut Vec<u8>, crc: &mut Crc32c, kind: u8, data: &[u8]) {
 /// succeeds, the tail must continue the database without a gap or a falling term, which apply asserts.
 pub(super) fn wal(bytes: &[u8]) {
     let mut input = Input::new(bytes);
-    let (consistent_index, term) = (
-        input.below(6) as u64,
-        input.once_in(2).then(|| input.below(4) as u64),
-    );
-    let changes: Vec<_> = (0..input.below(3))
-        .map(|_| (usize::from(input.number()), input.byte()))
-        .collect();
+    let (consistent_index, term) = (input.below(6) as u64, input.once_in(2).then(|| input.below(4) as u64));
+    let changes: Vec<_> = (0..input.below(3)).map(|_| (usize::from(input.number()), input.byte())).collect();
     let (mut segment, mut crc) = (Vec::new(), Crc32c::default());
     put_record(&mut segment, &mut crc, 4, &[]);
     put_record(&mut segment, &mut crc, 1, &[0x08, 7, 0x10, 9]);
@@ -201,17 +159,11 @@ pub(super) fn wal(bytes: &[u8]) {
     };
     let mut last = wal.summary().applied;
     let read = wal.for_each_in_tail(|position, _: Payload| {
-        assert!(
-            position.index == last.index + 1 && position.term >= last.term,
-            "{position} after {last}"
-        );
+        assert!(position.index == last.index + 1 && position.term >= last.term, "{position} after {last}");
         last = position;
         Ok(())
     });
-    assert!(
-        read.is_err() || last == wal.summary().end,
-        "{last} is not the end"
-    );
+    assert!(read.is_err() || last == wal.summary().end, "{last} is not the end");
 }
 
 #[cfg(test)]

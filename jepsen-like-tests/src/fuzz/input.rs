@@ -38,11 +38,7 @@ impl<'a> Input<'a> {
 
     /// A number below `end`, which is not 0.
     pub fn below(&mut self, end: usize) -> usize {
-        let drawn = if end > 256 {
-            usize::from(self.number())
-        } else {
-            usize::from(self.byte())
-        };
+        let drawn = if end > 256 { usize::from(self.number()) } else { usize::from(self.byte()) };
         drawn % end
     }
 

@@ -61,11 +61,7 @@ pub const TARGETS: &[Target] = &[
         promise: "what decodes as commands encodes to the same commands",
         run: commands::round_trip,
     },
-    Target {
-        name: "peer_rpc",
-        promise: "any bytes from a peer are messages or an error",
-        run: peers::read,
-    },
+    Target { name: "peer_rpc", promise: "any bytes from a peer are messages or an error", run: peers::read },
     Target {
         name: "txn_validate",
         promise: "a transaction is refused exactly when the model refuses it, for the same reason",
@@ -132,9 +128,7 @@ mod tests {
     #[test]
     fn the_corpus_holds_nothing_that_breaks_a_promise() {
         for target in TARGETS {
-            let corpus = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../fuzz/corpus")
-                .join(target.name);
+            let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target.name);
             let mut files: Vec<_> = std::fs::read_dir(&corpus)
                 .unwrap_or_else(|error| panic!("{}: {error}", corpus.display()))
                 .map(|entry| entry.unwrap().path())

@@ -50,18 +50,12 @@ pub(super) fn request(input: &mut Input<'_>, model: &Model) -> Request {
         3 => Request::DeleteRange(delete(input)),
         4 | 5 => Request::Range(range(input, model)),
         6..=8 => Request::Txn(txn(input, model, DEPTH_MAX)),
-        9 => Request::Compact(Compact {
-            revision: revision(input, model),
-            physical: false,
-        }),
+        9 => Request::Compact(Compact { revision: revision(input, model), physical: false }),
         10 => Request::LeaseGrant(LeaseGrant {
             id: input.one_of(&[1, 2, -3]),
             ttl: input.one_of(&[2, 5, 100, 9_000_000_001]),
         }),
-        _ => Request::LeaseRevoke(LeaseId {
-            id: input.one_of(&[1, 2, -3]),
-            keys: false,
-        }),
+        _ => Request::LeaseRevoke(LeaseId { id: input.one_of(&[1, 2, -3]), keys: false }),
     }
 }
 
@@ -78,11 +72,7 @@ fn put(input: &mut Input<'_>) -> Put {
 }
 
 fn delete(input: &mut Input<'_>) -> DeleteRange {
-    DeleteRange {
-        key: key(input),
-        range_end: range_end(input),
-        prev_kv: input.once_in(2),
-    }
+    DeleteRange { key: key(input), range_end: range_end(input), prev_kv: input.once_in(2) }
 }
 
 fn range(input: &mut Input<'_>, model: &Model) -> Range {
@@ -112,18 +102,10 @@ fn range(input: &mut Input<'_>, model: &Model) -> Range {
 }
 
 fn compare(input: &mut Input<'_>, model: &Model) -> Compare {
-    let number = if input.once_in(2) {
-        revision(input, model)
-    } else {
-        i64::from(input.below(4) as u8)
-    };
+    let number = if input.once_in(2) { revision(input, model) } else { i64::from(input.below(4) as u8) };
     Compare {
         key: key(input),
-        range_end: if input.once_in(3) {
-            range_end(input)
-        } else {
-            Blob::default()
-        },
+        range_end: if input.once_in(3) { range_end(input) } else { Blob::default() },
         result: input.one_of(&[
             CompareResult::Equal,
             CompareResult::Greater,

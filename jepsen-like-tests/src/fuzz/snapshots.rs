@@ -33,19 +33,14 @@ impl ApplySink for Nobody {
 
 fn disk() -> FaultyDisk {
     let disk = FaultyDisk::new();
-    disk.create_directory(Path::new("/snap"))
-        .expect("directories are made");
+    disk.create_directory(Path::new("/snap")).expect("directories are made");
     disk
 }
 
 fn options() -> StoreOptions {
     StoreOptions {
         database: "/snap/db".into(),
-        cache: CacheBudget {
-            overlay: 1 << 20,
-            event_ring: 1 << 20,
-            ..CacheBudget::default()
-        },
+        cache: CacheBudget { overlay: 1 << 20, event_ring: 1 << 20, ..CacheBudget::default() },
     }
 }
 
@@ -63,23 +58,10 @@ fn stream() -> Vec<u8> {
                 ..Put::default()
             }),
         };
-        let id = CommandId {
-            origin: 1,
-            session: 1,
-            seq,
-        };
-        let proposal = Proposal {
-            id,
-            low: seq,
-            command,
-        };
-        let at = LogPosition {
-            term: 1,
-            index: seq - 1,
-        };
-        store
-            .apply_batch(at, &encode_batch([&proposal]), &mut Nobody)
-            .expect("a sound disk");
+        let id = CommandId { origin: 1, session: 1, seq };
+        let proposal = Proposal { id, low: seq, command };
+        let at = LogPosition { term: 1, index: seq - 1 };
+        store.apply_batch(at, &encode_batch([&proposal]), &mut Nobody).expect("a sound disk");
     }
     checkpointer.step(true).expect("a sound disk");
     let mut image = ImageWriter::new(&store.reader().tables()).expect("a sound database");

@@ -75,11 +75,7 @@ impl ApplySink for Sink {
 fn open(disk: &FaultyDisk) -> Store {
     let options = StoreOptions {
         database: PathBuf::from("/snap/db"),
-        cache: CacheBudget {
-            overlay: OVERLAY_BYTES,
-            event_ring: EVENT_RING_BYTES,
-            ..CacheBudget::default()
-        },
+        cache: CacheBudget { overlay: OVERLAY_BYTES, event_ring: EVENT_RING_BYTES, ..CacheBudget::default() },
     };
     Store::open(Arc::new(disk.clone()), options).expect("what the store wrote")
 }
@@ -87,13 +83,8 @@ fn open(disk: &FaultyDisk) -> Store {
 impl Subject {
     fn new() -> Self {
         let disk = FaultyDisk::new();
-        disk.create_directory(Path::new("/snap"))
-            .expect("directories are made");
-        Self {
-            store: open(&disk),
-            disk,
-            applied: 0,
-        }
+        disk.create_directory(Path::new("/snap")).expect("directories are made");
+        Self { store: open(&disk), disk, applied: 0 }
     }
 
     /// A durable checkpoint and a start from it.
@@ -104,11 +95,7 @@ impl Subject {
         drop(self.store);
         let store = open(&disk);
         assert_eq!(store.rolling_hash(), hash, "the restart changed the state");
-        Self {
-            disk,
-            store,
-            applied: self.applied,
-        }
+        Self { disk, store, applied: self.applied }
     }
 
     fn ask(&mut self, request: &Request) -> Result<Response, Status> {
@@ -121,17 +108,9 @@ impl Subject {
             Request::Txn(txn) => {
                 Command::Txn(convert::txn(txn.into(), model::MAX_TXN_OPS).map_err(status_of)?)
             }
-            Request::Compact(compact) => Command::Compact {
-                revision: compact.revision,
-            },
-            Request::LeaseGrant(grant) => Command::LeaseGrant {
-                id: grant.id,
-                ttl: grant.ttl,
-            },
-            Request::LeaseRevoke(lease) => Command::LeaseRevoke {
-                id: lease.id,
-                expiry_term: None,
-            },
+            Request::Compact(compact) => Command::Compact { revision: compact.revision },
+            Request::LeaseGrant(grant) => Command::LeaseGrant { id: grant.id, ttl: grant.ttl },
+            Request::LeaseRevoke(lease) => Command::LeaseRevoke { id: lease.id, expiry_term: None },
             other => unreachable!("{other:?} is not made"),
         };
         self.apply(command)
@@ -151,20 +130,10 @@ impl Subject {
     fn apply(&mut self, command: Command) -> Result<Response, Status> {
         self.applied += 1;
         let (seq, index) = (self.applied, self.applied - 1);
-        let proposal = Proposal {
-            id: CommandId {
-                origin: 1,
-                session: 1,
-                seq,
-            },
-            low: seq,
-            command,
-        };
+        let proposal = Proposal { id: CommandId { origin: 1, session: 1, seq }, low: seq, command };
         let mut sink = Sink::default();
         let at = LogPosition { term: TERM, index };
-        self.store
-            .apply_batch(at, &encode_batch([&proposal]), &mut sink)
-            .expect("a sound disk");
+        self.store.apply_batch(at, &encode_batch([&proposal]), &mut sink).expect("a sound disk");
         let outcome = sink.outcome.expect("each command has an outcome");
         let header = header(outcome.revision);
         Ok(response(header, outcome.result.map_err(status_of)?))
@@ -172,10 +141,7 @@ impl Subject {
 }
 
 fn header(revision: u64) -> pb::ResponseHeader {
-    pb::ResponseHeader {
-        revision: revision.cast_signed(),
-        ..pb::ResponseHeader::default()
-    }
+    pb::ResponseHeader { revision: revision.cast_signed(), ..pb::ResponseHeader::default() }
 }
 
 fn response(header: pb::ResponseHeader, applied: Applied) -> Response {
@@ -201,9 +167,9 @@ fn response(header: pb::ResponseHeader, applied: Applied) -> Response {
                 ..pb::LeaseGrantResponse::default()
             }))
         }
-        Applied::LeaseRevoke => Response::LeaseRevoke(recorded::lease_revoke(pb::LeaseRevokeResponse {
-            header: Some(header),
-        })),
+        Applied::LeaseRevoke => {
+            Response::LeaseRevoke(recorded::lease_revoke(pb::LeaseRevokeResponse { header: Some(header) }))
+        }
         other => panic!("{other:?} answers nothing that was asked"),
     }
 }
@@ -226,10 +192,7 @@ pub(super) fn differential(bytes: &[u8]) {
         }
         let request = requests::request(&mut input, &model);
         let found = subject.ask(&request);
-        let expected = model
-            .apply(&request)
-            .map(|applied| applied.response)
-            .map_err(refused);
+        let expected = model.apply(&request).map(|applied| applied.response).map_err(refused);
         assert_eq!(found, expected, "{request:?}");
     }
     for revision in model.compacted.max(1)..=model.revision {
@@ -241,10 +204,7 @@ pub(super) fn differential(bytes: &[u8]) {
             ..Range::default()
         });
         let found = subject.ask(&everything);
-        let expected = model
-            .apply(&everything)
-            .map(|applied| applied.response)
-            .map_err(refused);
+        let expected = model.apply(&everything).map(|applied| applied.response).map_err(refused);
         assert_eq!(found, expected, "at revision {revision}");
     }
 }

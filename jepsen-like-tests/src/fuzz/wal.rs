@@ -66,10 +66,7 @@ fn write(disk: &FaultyDisk, input: &mut Input<'_>) -> Script {
                 let index = script.entries.len() as u64;
                 let filling = input.byte();
                 let payload = vec![filling; input.below(1500)];
-                let entry = WalEntry {
-                    position: LogPosition { term, index },
-                    payload: Bytes::from(payload),
-                };
+                let entry = WalEntry { position: LogPosition { term, index }, payload: Bytes::from(payload) };
                 wal.append(&entry).expect("a sound disk");
                 script.entries.push(entry);
             }
@@ -116,11 +113,7 @@ fn assert_settled(disk: &FaultyDisk) {
     if let Ok((mut recovered, entries)) = first {
         recovered.tail_cut = None;
         let again = found(&disk.restart());
-        assert_eq!(
-            again,
-            Ok((recovered, entries)),
-            "a second start found something else"
-        );
+        assert_eq!(again, Ok((recovered, entries)), "a second start found something else");
     }
 }
 
@@ -137,14 +130,8 @@ pub(super) fn mutate(bytes: &[u8]) {
     }
     match found(&disk.restart()) {
         Ok((recovered, entries)) => {
-            assert!(
-                script.entries.starts_with(&entries),
-                "what was recovered was not written so"
-            );
-            assert!(
-                changed || entries.len() == script.flushed,
-                "entries of a sound log are missing"
-            );
+            assert!(script.entries.starts_with(&entries), "what was recovered was not written so");
+            assert!(changed || entries.len() == script.flushed, "entries of a sound log are missing");
             let last = entries.last().map(|entry| entry.position);
             assert_eq!(recovered.last, last);
         }

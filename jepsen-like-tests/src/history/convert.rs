@@ -23,10 +23,7 @@ pub fn outcome<T>(
 ) -> Outcome {
     match result.map(response) {
         Ok(Ok(response)) => Outcome::Ok(response),
-        Ok(Err(error)) => Outcome::Unknown {
-            code: -1,
-            text: format!("undecodable reply: {error}"),
-        },
+        Ok(Err(error)) => Outcome::Unknown { code: -1, text: format!("undecodable reply: {error}") },
         Err(status) => failure(&status),
     }
 }
@@ -86,11 +83,7 @@ impl From<&Put> for pb::PutRequest {
 
 impl From<&DeleteRange> for pb::DeleteRangeRequest {
     fn from(delete: &DeleteRange) -> Self {
-        Self {
-            key: delete.key.0.clone(),
-            range_end: delete.range_end.0.clone(),
-            prev_kv: delete.prev_kv,
-        }
+        Self { key: delete.key.0.clone(), range_end: delete.range_end.0.clone(), prev_kv: delete.prev_kv }
     }
 }
 
@@ -128,9 +121,7 @@ impl From<&TxnOp> for pb::RequestOp {
             TxnOp::DeleteRange(delete) => Request::RequestDeleteRange(delete.into()),
             TxnOp::Txn(txn) => Request::RequestTxn(txn.into()),
         };
-        Self {
-            request: Some(request),
-        }
+        Self { request: Some(request) }
     }
 }
 
@@ -146,19 +137,13 @@ impl From<&Txn> for pb::TxnRequest {
 
 impl From<&Compact> for pb::CompactionRequest {
     fn from(compact: &Compact) -> Self {
-        Self {
-            revision: compact.revision,
-            physical: compact.physical,
-        }
+        Self { revision: compact.revision, physical: compact.physical }
     }
 }
 
 impl From<&LeaseGrant> for pb::LeaseGrantRequest {
     fn from(grant: &LeaseGrant) -> Self {
-        Self {
-            ttl: grant.ttl,
-            id: grant.id,
-        }
+        Self { ttl: grant.ttl, id: grant.id }
     }
 }
 
@@ -176,10 +161,7 @@ impl From<&LeaseId> for pb::LeaseKeepAliveRequest {
 
 impl From<&LeaseId> for pb::LeaseTimeToLiveRequest {
     fn from(lease: &LeaseId) -> Self {
-        Self {
-            id: lease.id,
-            keys: lease.keys,
-        }
+        Self { id: lease.id, keys: lease.keys }
     }
 }
 
@@ -234,11 +216,7 @@ fn pair(encoded: bytes::Bytes) -> Result<KeyValue, DecodeError> {
 
 /// An absent pair arrives as no bytes; a present one has at least a key.
 fn optional_pair(encoded: bytes::Bytes) -> Result<Option<KeyValue>, DecodeError> {
-    if encoded.is_empty() {
-        Ok(None)
-    } else {
-        pair(encoded).map(Some)
-    }
+    if encoded.is_empty() { Ok(None) } else { pair(encoded).map(Some) }
 }
 
 /// Answer to a range.
@@ -253,10 +231,7 @@ pub fn range(reply: pb::RangeResponse) -> Result<RangeResponse, DecodeError> {
 
 /// Answer to a put.
 pub fn put(reply: pb::PutResponse) -> Result<PutResponse, DecodeError> {
-    Ok(PutResponse {
-        header: header(reply.header),
-        prev_kv: optional_pair(reply.prev_kv)?,
-    })
+    Ok(PutResponse { header: header(reply.header), prev_kv: optional_pair(reply.prev_kv)? })
 }
 
 /// Answer to a delete.
@@ -279,53 +254,34 @@ pub fn txn(reply: pb::TxnResponse) -> Result<TxnResponse, DecodeError> {
             Some(Op::ResponseTxn(reply)) => TxnOpResponse::Txn(txn(reply)?),
             // The order checker compares with what the operation must return: an empty range response is
             // never that.
-            None => TxnOpResponse::Range(RangeResponse {
-                count: -1,
-                ..RangeResponse::default()
-            }),
+            None => TxnOpResponse::Range(RangeResponse { count: -1, ..RangeResponse::default() }),
         })
     };
     Ok(TxnResponse {
         header: header(reply.header),
         succeeded: reply.succeeded,
-        responses: reply
-            .responses
-            .into_iter()
-            .map(op)
-            .collect::<Result<_, DecodeError>>()?,
+        responses: reply.responses.into_iter().map(op).collect::<Result<_, DecodeError>>()?,
     })
 }
 
 /// Answer to a compaction.
 pub fn compact(reply: pb::CompactionResponse) -> HeaderResponse {
-    HeaderResponse {
-        header: header(reply.header),
-    }
+    HeaderResponse { header: header(reply.header) }
 }
 
 /// Answer to a grant.
 pub fn lease_grant(reply: pb::LeaseGrantResponse) -> LeaseGrantResponse {
-    LeaseGrantResponse {
-        header: header(reply.header),
-        id: reply.id,
-        ttl: reply.ttl,
-    }
+    LeaseGrantResponse { header: header(reply.header), id: reply.id, ttl: reply.ttl }
 }
 
 /// Answer to a revoke.
 pub fn lease_revoke(reply: pb::LeaseRevokeResponse) -> HeaderResponse {
-    HeaderResponse {
-        header: header(reply.header),
-    }
+    HeaderResponse { header: header(reply.header) }
 }
 
 /// Answer to a keepalive.
 pub fn lease_keep_alive(reply: pb::LeaseKeepAliveResponse) -> LeaseKeepAliveResponse {
-    LeaseKeepAliveResponse {
-        header: header(reply.header),
-        id: reply.id,
-        ttl: reply.ttl,
-    }
+    LeaseKeepAliveResponse { header: header(reply.header), id: reply.id, ttl: reply.ttl }
 }
 
 /// Answer to a time-to-live question.
@@ -357,11 +313,7 @@ fn event(encoded: bytes::Bytes) -> Result<Event, DecodeError> {
     let event = mvccpb::Event::decode(encoded)?;
     let deleted = event.r#type == mvccpb::event::EventType::Delete as i32;
     Ok(Event {
-        kind: if deleted {
-            EventKind::Delete
-        } else {
-            EventKind::Put
-        },
+        kind: if deleted { EventKind::Delete } else { EventKind::Put },
         kv: event.kv.unwrap_or_default().into(),
         prev_kv: event.prev_kv.map(Into::into),
     })

@@ -18,11 +18,7 @@ pub fn validate(request: &Request) -> Result<(), Rejected> {
 }
 
 fn non_empty(key: &Blob) -> Result<(), Rejected> {
-    if key.is_empty() {
-        Err(Rejected::EmptyKey)
-    } else {
-        Ok(())
-    }
+    if key.is_empty() { Err(Rejected::EmptyKey) } else { Ok(()) }
 }
 
 fn validate_put(put: &Put) -> Result<(), Rejected> {
@@ -49,9 +45,7 @@ fn validate_ops(txn: &Txn, limit: usize) -> Result<(), Rejected> {
     if ops > limit {
         return Err(Rejected::TooManyOps);
     }
-    txn.compare
-        .iter()
-        .try_for_each(|compare| non_empty(&compare.key))?;
+    txn.compare.iter().try_for_each(|compare| non_empty(&compare.key))?;
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
             TxnOp::Range(range) => non_empty(&range.key)?,
@@ -75,13 +69,7 @@ fn changed_keys(ops: &[TxnOp]) -> Result<Changes<'_>, Rejected> {
     };
     let mut puts = BTreeSet::new();
     let mut deletes: Vec<&DeleteRange> = Vec::new();
-    deletes.extend(ops.iter().filter_map(|op| {
-        if let TxnOp::DeleteRange(d) = op {
-            Some(d)
-        } else {
-            None
-        }
-    }));
+    deletes.extend(ops.iter().filter_map(|op| if let TxnOp::DeleteRange(d) = op { Some(d) } else { None }));
     for op in ops {
         let TxnOp::Txn(nested) = op else { continue };
         let (then_puts, then_deletes) = changed_keys(&nested.success)?;

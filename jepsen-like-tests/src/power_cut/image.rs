@@ -65,11 +65,7 @@ impl Image {
         refuse_memory(mount_point)?;
         File::create(file)?.set_len(IMAGE_BYTES)?;
         tool(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(file))?;
-        let mut image = Self {
-            file: file.to_owned(),
-            mount_point: mount_point.to_owned(),
-            root: None,
-        };
+        let mut image = Self { file: file.to_owned(), mount_point: mount_point.to_owned(), root: None };
         image.mount()?;
         Ok(image)
     }
@@ -151,12 +147,7 @@ fn refuse_memory(directory: &Path) -> anyhow::Result<()> {
     let mut facts: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: both pointers are to live values of the right types.
     let result = unsafe { libc::statfs(path.as_ptr(), &raw mut facts) };
-    ensure!(
-        result == 0,
-        "statfs {}: {}",
-        directory.display(),
-        io::Error::last_os_error()
-    );
+    ensure!(result == 0, "statfs {}: {}", directory.display(), io::Error::last_os_error());
     ensure!(
         facts.f_type != TMPFS_MAGIC,
         "{} is in memory; name a directory on a real disk",

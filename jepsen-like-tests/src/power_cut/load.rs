@@ -44,11 +44,7 @@ impl Load {
         }
         let mut compacting = JoinSet::new();
         compacting.spawn(compact(KvClient::new(connect(&endpoints[0])?)));
-        Ok(Self {
-            stop,
-            writing,
-            _compacting: compacting,
-        })
+        Ok(Self { stop, writing, _compacting: compacting })
     }
 
     /// Waits for the calls under way, and says how many were acknowledged and how many are unknown.
@@ -84,13 +80,9 @@ async fn call(client: &mut KvClient<Channel>, write: &Write) -> Result<i64, toni
     let header = match &write.also {
         None => client.put(put(&write.key)).await?.into_inner().header,
         Some(also) => {
-            let operation = |key: &str| RequestOp {
-                request: Some(Request::RequestPut(put(key))),
-            };
-            let request = TxnRequest {
-                success: vec![operation(&write.key), operation(also)],
-                ..TxnRequest::default()
-            };
+            let operation = |key: &str| RequestOp { request: Some(Request::RequestPut(put(key))) };
+            let request =
+                TxnRequest { success: vec![operation(&write.key), operation(also)], ..TxnRequest::default() };
             client.txn(request).await?.into_inner().header
         }
     };
@@ -101,10 +93,7 @@ async fn call(client: &mut KvClient<Channel>, write: &Write) -> Result<i64, toni
 async fn compact(mut client: KvClient<Channel>) {
     loop {
         tokio::time::sleep(COMPACT_EVERY).await;
-        let range = kelson_proto::etcdserverpb::RangeRequest {
-            key: "compacts".into(),
-            ..Default::default()
-        };
+        let range = kelson_proto::etcdserverpb::RangeRequest { key: "compacts".into(), ..Default::default() };
         let Ok(answer) = client.range(range).await else {
             continue;
         };
@@ -112,10 +101,7 @@ async fn compact(mut client: KvClient<Channel>) {
         if revision > HISTORY_KEPT {
             // A failure is as good as none: the next one forgets the same.
             let _ = client
-                .compact(CompactionRequest {
-                    revision: revision - HISTORY_KEPT,
-                    ..Default::default()
-                })
+                .compact(CompactionRequest { revision: revision - HISTORY_KEPT, ..Default::default() })
                 .await;
         }
     }

@@ -36,11 +36,7 @@ pub(super) fn cluster(binary: &Path, data: &[&Path], logs: &Path) -> Vec<Server>
     };
     let mut members: Vec<Member> = data.iter().enumerate().map(member).collect();
     Member::bootstrap(&mut members);
-    let server = |(index, member)| Server {
-        binary: binary.to_owned(),
-        member,
-        starts: index,
-    };
+    let server = |(index, member)| Server { binary: binary.to_owned(), member, starts: index };
     members.into_iter().enumerate().map(server).collect()
 }
 
@@ -48,11 +44,7 @@ pub(super) fn cluster(binary: &Path, data: &[&Path], logs: &Path) -> Vec<Server>
 /// turns it off, so that cuts meet conversions. etcd ignores the variable.
 fn key_command(start: usize) -> String {
     let [one, two] = ["A", "B"].map(|digit| format!("{}A=", digit.repeat(42)));
-    let lines = [
-        format!("plaintext {one} {two}"),
-        format!("{one} {two}"),
-        format!("{two} {one}"),
-    ];
+    let lines = [format!("plaintext {one} {two}"), format!("{one} {two}"), format!("{two} {one}")];
     format!("printf '%s\\n' {}", lines[start / 2 % lines.len()])
 }
 
@@ -94,10 +86,7 @@ impl Server {
         let mut client = KvClient::new(connect(&self.endpoint())?);
         let log = format!("{}/{}.log", self.member.scratch.display(), self.member.name);
         loop {
-            let request = RangeRequest {
-                key: "serves?".into(),
-                ..RangeRequest::default()
-            };
+            let request = RangeRequest { key: "serves?".into(), ..RangeRequest::default() };
             if let Ok(Ok(_)) = tokio::time::timeout(ANSWER_TIMEOUT, client.range(request)).await {
                 return Ok(());
             }

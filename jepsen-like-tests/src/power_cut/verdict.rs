@@ -73,12 +73,7 @@ impl Writer {
     fn value(&self, seq: usize) -> String {
         let mut random = StdRng::seed_from_u64(self.seed ^ (u64::from(self.number) << 40) ^ seq as u64);
         let padding = random.random_range(0..PADDING_BYTES_MAX);
-        format!(
-            "{}/{seq}/{:016x}/{:x<padding$}",
-            self.number,
-            random.random::<u64>(),
-            ""
-        )
+        format!("{}/{seq}/{:016x}/{:x<padding$}", self.number, random.random::<u64>(), "")
     }
 }
 
@@ -111,11 +106,7 @@ impl Found {
 
     /// The one of the two that shows more harm.
     pub(super) fn worse(self, other: Self) -> Self {
-        if other.lost + other.invented > self.lost + self.invented || self.keys == 0 {
-            other
-        } else {
-            self
-        }
+        if other.lost + other.invented > self.lost + self.invented || self.keys == 0 { other } else { self }
     }
 
     fn lost(&mut self, what: String) {
@@ -144,15 +135,8 @@ struct Contents {
 impl Writers {
     /// Writers that have written nothing.
     pub(super) fn new(seed: u64) -> Self {
-        let writer = |number| Writer {
-            number,
-            seed,
-            outcomes: Vec::new(),
-        };
-        Self {
-            writers: (0..WRITERS).map(writer).collect(),
-            before: (0, 0),
-        }
+        let writer = |number| Writer { number, seed, outcomes: Vec::new() };
+        Self { writers: (0..WRITERS).map(writer).collect(), before: (0, 0) }
     }
 
     /// Gives the writers away to work.
@@ -213,9 +197,7 @@ impl Writers {
             let there = contents.pairs.get(&key);
             let expected = last.as_ref().map(|(_, pair)| (&pair.value, pair.mod_revision));
             if there.map(|there| (&there.value, there.mod_revision)) != expected {
-                found.invented(format!(
-                    "{key} is not what the newest transaction of its writer left"
-                ));
+                found.invented(format!("{key} is not what the newest transaction of its writer left"));
             }
             expected_keys += u64::from(there.is_some());
             found.keys += u64::from(there.is_some());
@@ -226,10 +208,7 @@ impl Writers {
         }
         let history = contents.pairs.keys().filter(|key| key.starts_with("w/")).count();
         if contents.revision - FIRST_REVISION != i64::try_from(history).unwrap_or(i64::MAX) {
-            found.invented(format!(
-                "revision {} with {history} keys of a revision each",
-                contents.revision
-            ));
+            found.invented(format!("revision {} with {history} keys of a revision each", contents.revision));
         }
         found
     }
@@ -271,10 +250,7 @@ impl Found {
 /// All keys at one revision, through one member.
 async fn read_all(endpoint: &str) -> anyhow::Result<Contents> {
     let mut client = KvClient::new(connect(endpoint)?).max_decoding_message_size(usize::MAX);
-    let mut contents = Contents {
-        revision: 0,
-        pairs: BTreeMap::new(),
-    };
+    let mut contents = Contents { revision: 0, pairs: BTreeMap::new() };
     let mut from = b"\0".to_vec();
     loop {
         let request = RangeRequest {
@@ -284,11 +260,7 @@ async fn read_all(endpoint: &str) -> anyhow::Result<Contents> {
             revision: contents.revision,
             ..RangeRequest::default()
         };
-        let page = client
-            .range(request)
-            .await
-            .with_context(|| endpoint.to_owned())?
-            .into_inner();
+        let page = client.range(request).await.with_context(|| endpoint.to_owned())?.into_inner();
         if contents.revision == 0 {
             contents.revision = page.header.map_or(0, |header| header.revision);
         }
@@ -311,10 +283,7 @@ mod tests {
     /// Two writers with three writes each, all acknowledged, and a store that holds them.
     fn sound() -> (Writers, Contents) {
         let mut writers = Writers::new(1);
-        let mut contents = Contents {
-            revision: FIRST_REVISION,
-            pairs: BTreeMap::new(),
-        };
+        let mut contents = Contents { revision: FIRST_REVISION, pairs: BTreeMap::new() };
         for writer in &mut writers.writers[..2] {
             for _ in 0..3 {
                 contents.revision += 1;
@@ -338,13 +307,7 @@ mod tests {
     #[test]
     fn what_was_acknowledged_and_is_there_is_clean() {
         let (mut writers, contents) = sound();
-        assert_eq!(
-            writers.compare(&contents),
-            Found {
-                keys: 8,
-                ..Found::default()
-            }
-        );
+        assert_eq!(writers.compare(&contents), Found { keys: 8, ..Found::default() });
         // Attempted, unknown and absent.
         writers.writers[0].next();
         assert!(writers.compare(&contents).is_clean());
@@ -375,9 +338,7 @@ mod tests {
         });
         assert_eq!(other_revision, (true, false));
         let stranger = harm(&|contents| {
-            contents
-                .pairs
-                .insert("w/00/00000009".to_owned(), KeyValue::default());
+            contents.pairs.insert("w/00/00000009".to_owned(), KeyValue::default());
             contents.revision += 1;
         });
         assert_eq!(stranger, (false, true));

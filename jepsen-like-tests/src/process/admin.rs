@@ -29,9 +29,7 @@ impl Admin {
     pub fn of(address: SocketAddr) -> Admin {
         let endpoint =
             Endpoint::from_shared(format!("http://{address}")).expect("an address makes a valid URI");
-        Admin {
-            channel: endpoint.connect_timeout(ANSWER_TIMEOUT).connect_lazy(),
-        }
+        Admin { channel: endpoint.connect_timeout(ANSWER_TIMEOUT).connect_lazy() }
     }
 
     /// The member's `Status`.
@@ -55,10 +53,7 @@ impl Admin {
     ///
     /// As [`Admin::status`].
     pub async fn read(&self, key: &str) -> Result<pb::RangeResponse, Status> {
-        let request = pb::RangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
         let mut client = KvClient::new(self.channel.clone());
         within(ANSWER_TIMEOUT, client.range(request)).await
     }
@@ -70,11 +65,7 @@ impl Admin {
     /// As [`Admin::status`]; also while the member is behind `revision`.
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Status> {
         let mut client = MaintenanceClient::new(self.channel.clone());
-        within(
-            LONG_ANSWER_TIMEOUT,
-            client.hash_kv(pb::HashKvRequest { revision }),
-        )
-        .await
+        within(LONG_ANSWER_TIMEOUT, client.hash_kv(pb::HashKvRequest { revision })).await
     }
 
     /// Ids of the member's leases, in order.
@@ -110,9 +101,7 @@ impl Admin {
     /// As [`Admin::status`].
     pub async fn alarms(&self) -> Result<Vec<pb::AlarmMember>, Status> {
         let mut client = MaintenanceClient::new(self.channel.clone());
-        Ok(within(ANSWER_TIMEOUT, client.alarm(pb::AlarmRequest::default()))
-            .await?
-            .alarms)
+        Ok(within(ANSWER_TIMEOUT, client.alarm(pb::AlarmRequest::default())).await?.alarms)
     }
 
     /// Asks the leader to hand over to the member with this id.
@@ -123,9 +112,7 @@ impl Admin {
     pub async fn move_leader(&self, to: u64) -> Result<(), Status> {
         let mut client = MaintenanceClient::new(self.channel.clone());
         let request = pb::MoveLeaderRequest { target_id: to };
-        within(LONG_ANSWER_TIMEOUT, client.move_leader(request))
-            .await
-            .map(|_| ())
+        within(LONG_ANSWER_TIMEOUT, client.move_leader(request)).await.map(|_| ())
     }
 
     /// Adds a member with these peer URLs, and returns its id.
@@ -135,10 +122,7 @@ impl Admin {
     /// As [`Admin::status`].
     pub async fn add_member(&self, peer_urls: Vec<String>, is_learner: bool) -> Result<u64, Status> {
         let mut client = ClusterClient::new(self.channel.clone());
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: peer_urls,
-            is_learner,
-        };
+        let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner };
         let added = within(LONG_ANSWER_TIMEOUT, client.member_add(request)).await?;
         Ok(added.member.unwrap_or_default().id)
     }
@@ -151,9 +135,7 @@ impl Admin {
     pub async fn remove_member(&self, id: u64) -> Result<(), Status> {
         let mut client = ClusterClient::new(self.channel.clone());
         let request = pb::MemberRemoveRequest { id };
-        within(LONG_ANSWER_TIMEOUT, client.member_remove(request))
-            .await
-            .map(drop)
+        within(LONG_ANSWER_TIMEOUT, client.member_remove(request)).await.map(drop)
     }
 
     /// Enables a downgrade to `version`.
@@ -167,9 +149,7 @@ impl Admin {
             action: pb::downgrade_request::DowngradeAction::Enable.into(),
             version: version.to_owned(),
         };
-        within(LONG_ANSWER_TIMEOUT, client.downgrade(request))
-            .await
-            .map(drop)
+        within(LONG_ANSWER_TIMEOUT, client.downgrade(request)).await.map(drop)
     }
 }
 

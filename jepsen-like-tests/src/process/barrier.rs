@@ -72,16 +72,9 @@ impl Barrier {
             .stdout(Stdio::null())
             .spawn()
             .context("cannot run nft")?;
-        nft.stdin
-            .take()
-            .expect("standard input is a pipe")
-            .write_all(script.as_bytes())?;
+        nft.stdin.take().expect("standard input is a pipe").write_all(script.as_bytes())?;
         ensure!(nft.wait()?.success(), "nft refused:\n{script}");
-        Ok(Barrier {
-            network: Arc::clone(network),
-            member,
-            table,
-        })
+        Ok(Barrier { network: Arc::clone(network), member, table })
     }
 
     /// Packets that the rules have matched so far.
@@ -110,15 +103,12 @@ impl Barrier {
 
 fn script(table: &str, rules: &[Rule]) -> String {
     let mut script = format!("table inet {table} {{\n");
-    for (direction, hook, device, side) in [
-        (Direction::In, "input", "iifname", "saddr"),
-        (Direction::Out, "output", "oifname", "daddr"),
-    ] {
+    for (direction, hook, device, side) in
+        [(Direction::In, "input", "iifname", "saddr"), (Direction::Out, "output", "oifname", "daddr")]
+    {
         let _ = writeln!(script, "chain {hook} {{ type filter hook {hook} priority 0;");
         for rule in rules.iter().filter(|rule| rule.direction == direction) {
-            let other = rule
-                .other
-                .map_or(String::new(), |address| format!("ip {side} {address} "));
+            let other = rule.other.map_or(String::new(), |address| format!("ip {side} {address} "));
             let fate = match rule.fate {
                 Fate::Drop => "counter drop".to_owned(),
                 Fate::Lose(percent) => format!("numgen random mod 100 < {percent} counter drop"),
@@ -151,10 +141,7 @@ impl Throttle {
         run(network.of(member).command("tc").args([
             "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "4kb", "latency", "500ms",
         ]))?;
-        Ok(Throttle {
-            network: Arc::clone(network),
-            member,
-        })
+        Ok(Throttle { network: Arc::clone(network), member })
     }
 
     /// Takes the limit away. Returns how often it held something back.
@@ -165,11 +152,7 @@ impl Throttle {
     pub fn loosen(self) -> Result<u64> {
         let mut tc = self.network.of(self.member).command("tc");
         let listing = output(tc.args(["-s", "qdisc", "show", "dev", "eth0", "root"]))?;
-        run(self
-            .network
-            .of(self.member)
-            .command("tc")
-            .args(["qdisc", "del", "dev", "eth0", "root"]))?;
+        run(self.network.of(self.member).command("tc").args(["qdisc", "del", "dev", "eth0", "root"]))?;
         Ok(sum_after(&listing, "overlimits"))
     }
 }
@@ -177,9 +160,7 @@ impl Throttle {
 /// The sum of the numbers that follow `word`.
 fn sum_after(text: &str, word: &str) -> u64 {
     let words: Vec<&str> = text.split_whitespace().collect();
-    let numbers = words
-        .windows(2)
-        .filter(|pair| pair[0].trim_start_matches('(') == word);
+    let numbers = words.windows(2).filter(|pair| pair[0].trim_start_matches('(') == word);
     numbers.filter_map(|pair| pair[1].parse::<u64>().ok()).sum()
 }
 
@@ -191,13 +172,7 @@ mod tests {
     fn counters_of_all_rules_are_added() {
         let listing = "iifname \"eth0\" counter packets 12 bytes 720 drop\noifname \"eth0\" counter packets 30 bytes 1 drop";
         assert_eq!(sum_after(listing, "packets"), 42);
-        assert_eq!(
-            sum_after(
-                "Sent 9 bytes 1 pkt (dropped 0, overlimits 7 requeues 0)",
-                "overlimits"
-            ),
-            7
-        );
+        assert_eq!(sum_after("Sent 9 bytes 1 pkt (dropped 0, overlimits 7 requeues 0)", "overlimits"), 7);
     }
 
     #[test]

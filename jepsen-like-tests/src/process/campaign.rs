@@ -73,10 +73,7 @@ impl Campaign {
     /// Sets the binary that an upgrade plan exchanges with the server's.
     #[must_use]
     pub fn with_other_binary(self, binary: PathBuf) -> Campaign {
-        Campaign {
-            other_binary: Some(binary),
-            ..self
-        }
+        Campaign { other_binary: Some(binary), ..self }
     }
 
     /// Runs and judges one episode, and prints what is worth knowing. Returns why it fails; nothing: it
@@ -101,13 +98,8 @@ impl Campaign {
         // Members that find the data of an earlier episode would be judged by a history that is not theirs.
         std::fs::create_dir(&place).with_context(|| format!("cannot make {}", place.display()))?;
         print!("{name}: {plan}");
-        let episode = episode::run_with(
-            &self.server,
-            self.other_binary.clone(),
-            plan,
-            &place,
-            self.with_network,
-        );
+        let episode =
+            episode::run_with(&self.server, self.other_binary.clone(), plan, &place, self.with_network);
         let mut judgement = match self.runtime.block_on(episode) {
             Ok(outcome) => self.judged(&outcome),
             Err(error) => Judgement {
@@ -139,19 +131,11 @@ impl Campaign {
 
     /// How soon a write must succeed is Kelson's promise. etcd is only held to going on at all.
     fn limits(&self) -> Limits {
-        let usual = Limits {
-            allows_early_headers: !self.server.is_kelson(),
-            ..Limits::default()
-        };
+        let usual = Limits { allows_early_headers: !self.server.is_kelson(), ..Limits::default() };
         if self.server.is_kelson() {
             return usual;
         }
-        Limits {
-            write_after_fault: GOING_ON,
-            write_after_heal: GOING_ON,
-            calm_write_gap: GOING_ON,
-            ..usual
-        }
+        Limits { write_after_fault: GOING_ON, write_after_heal: GOING_ON, calm_write_gap: GOING_ON, ..usual }
     }
 
     /// Prints the verdict of an episode; keeps what a failed one left.
@@ -171,10 +155,7 @@ impl Campaign {
             println!("    {reason}");
             writeln!(verdict, "{reason}")?;
         }
-        println!(
-            "  kept: {}; judged again by: cargo xtask recheck {0}",
-            place.display()
-        );
+        println!("  kept: {}; judged again by: cargo xtask recheck {0}", place.display());
         if self.other_binary.is_some() {
             return Ok(());
         }
@@ -193,9 +174,7 @@ impl Campaign {
     /// (etcd's are for comparison), too little of what `demand` wants of Kelson.
     #[must_use]
     pub fn verdict(&self, demand: Option<&Demand>) -> Vec<String> {
-        let Tally {
-            operations, unknown, ..
-        } = self.coverage;
+        let Tally { operations, unknown, .. } = self.coverage;
         println!(
             "{}: {} episodes, {} failed; {operations} calls, {unknown} unknown; {} faults that took effect",
             self.server.version,
@@ -209,9 +188,7 @@ impl Campaign {
         println!("  {coverage}");
         if !coverage.reached.is_empty() {
             let never = MARKS.iter().map(|(mark, _)| *mark);
-            let never: Vec<&str> = never
-                .filter(|mark| !coverage.reached.contains_key(*mark))
-                .collect();
+            let never: Vec<&str> = never.filter(|mark| !coverage.reached.contains_key(*mark)).collect();
             println!(
                 "  {} of {} marks reached; never: {}",
                 MARKS.len() - never.len(),

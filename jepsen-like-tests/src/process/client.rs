@@ -76,10 +76,7 @@ impl Client {
     /// The same, but waiting long enough to hear that its request was given up.
     #[must_use]
     pub fn patient(self) -> Client {
-        Client {
-            patience: PATIENT_ANSWER_TIMEOUT,
-            ..self
-        }
+        Client { patience: PATIENT_ANSWER_TIMEOUT, ..self }
     }
 
     /// A value that nobody else writes, nor this client twice.
@@ -107,10 +104,9 @@ impl Client {
         let id = self.recorder.call(self.id, member, request.clone());
         let outcome = match tokio::time::timeout(self.patience, send(channel, &request)).await {
             Ok(outcome) => outcome,
-            Err(_) => Outcome::Unknown {
-                code: -1,
-                text: "no answer within the client's patience".to_owned(),
-            },
+            Err(_) => {
+                Outcome::Unknown { code: -1, text: "no answer within the client's patience".to_owned() }
+            }
         };
         self.recorder.returned(id, outcome.clone());
         match outcome {
@@ -134,10 +130,7 @@ impl Client {
 
     /// One key's pair, linearizable.
     pub async fn get(&mut self, key: &str) -> Option<crate::history::RangeResponse> {
-        let range = Range {
-            key: key.into(),
-            ..Range::default()
-        };
+        let range = Range { key: key.into(), ..Range::default() };
         self.range(range).await
     }
 
@@ -151,11 +144,7 @@ impl Client {
 
     /// A put.
     pub async fn put(&mut self, key: &str, value: Blob) -> Option<i64> {
-        let put = Put {
-            key: key.into(),
-            value,
-            ..Put::default()
-        };
+        let put = Put { key: key.into(), value, ..Put::default() };
         let response = self.call(Request::Put(put)).await?;
         Some(response.header().revision)
     }
@@ -170,11 +159,8 @@ impl Client {
 
     /// A delete of one key.
     pub async fn delete(&mut self, key: &str) -> Option<i64> {
-        let delete = DeleteRange {
-            key: key.into(),
-            prev_kv: self.rng.random_bool(0.5),
-            ..DeleteRange::default()
-        };
+        let delete =
+            DeleteRange { key: key.into(), prev_kv: self.rng.random_bool(0.5), ..DeleteRange::default() };
         let response = self.call(Request::DeleteRange(delete)).await?;
         Some(response.header().revision)
     }
@@ -182,9 +168,7 @@ impl Client {
     /// A compaction.
     pub async fn compact(&mut self, revision: i64) -> bool {
         let physical = self.rng.random_bool(0.2);
-        self.call(Request::Compact(Compact { revision, physical }))
-            .await
-            .is_some()
+        self.call(Request::Compact(Compact { revision, physical })).await.is_some()
     }
 }
 
@@ -194,10 +178,7 @@ pub async fn connect(endpoint: SocketAddr) -> Option<Channel> {
         .ok()?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true);
-    tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect())
-        .await
-        .ok()?
-        .ok()
+    tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect()).await.ok()?.ok()
 }
 
 /// Sends a request and sorts what comes back.
@@ -215,9 +196,7 @@ async fn send(channel: Channel, request: &Request) -> Outcome {
         }
         Request::DeleteRange(delete) => {
             let reply = kv.delete_range(pb::DeleteRangeRequest::from(delete)).await;
-            convert::outcome(plain(reply), |reply| {
-                convert::delete_range(reply).map(Response::DeleteRange)
-            })
+            convert::outcome(plain(reply), |reply| convert::delete_range(reply).map(Response::DeleteRange))
         }
         Request::Txn(txn) => {
             let reply = kv.txn(pb::TxnRequest::from(txn)).await;
@@ -225,32 +204,22 @@ async fn send(channel: Channel, request: &Request) -> Outcome {
         }
         Request::Compact(compact) => {
             let reply = kv.compact(pb::CompactionRequest::from(compact)).await;
-            convert::outcome(plain(reply), |reply| {
-                Ok(Response::Compact(convert::compact(reply)))
-            })
+            convert::outcome(plain(reply), |reply| Ok(Response::Compact(convert::compact(reply))))
         }
         Request::LeaseGrant(grant) => {
             let reply = lease.lease_grant(pb::LeaseGrantRequest::from(grant)).await;
-            convert::outcome(plain(reply), |reply| {
-                Ok(Response::LeaseGrant(convert::lease_grant(reply)))
-            })
+            convert::outcome(plain(reply), |reply| Ok(Response::LeaseGrant(convert::lease_grant(reply))))
         }
         Request::LeaseRevoke(id) => {
             let reply = lease.lease_revoke(pb::LeaseRevokeRequest::from(id)).await;
-            convert::outcome(plain(reply), |reply| {
-                Ok(Response::LeaseRevoke(convert::lease_revoke(reply)))
-            })
+            convert::outcome(plain(reply), |reply| Ok(Response::LeaseRevoke(convert::lease_revoke(reply))))
         }
         Request::LeaseKeepAlive(id) => {
             let reply = keep_alive(&mut lease, id.into()).await;
-            convert::outcome(reply, |reply| {
-                Ok(Response::LeaseKeepAlive(convert::lease_keep_alive(reply)))
-            })
+            convert::outcome(reply, |reply| Ok(Response::LeaseKeepAlive(convert::lease_keep_alive(reply))))
         }
         Request::LeaseTimeToLive(id) => {
-            let reply = lease
-                .lease_time_to_live(pb::LeaseTimeToLiveRequest::from(id))
-                .await;
+            let reply = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest::from(id)).await;
             convert::outcome(plain(reply), |reply| {
                 Ok(Response::LeaseTimeToLive(convert::lease_time_to_live(reply)))
             })

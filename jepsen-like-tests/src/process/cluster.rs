@@ -148,9 +148,7 @@ impl Cluster {
     /// Returns the members that belong to the cluster now, running or not.
     #[must_use]
     pub fn present(&self) -> Vec<usize> {
-        (0..self.size())
-            .filter(|index| !self.member(*index).is_absent)
-            .collect()
+        (0..self.size()).filter(|index| !self.member(*index).is_absent).collect()
     }
 
     /// Records that a spare member was added, so that its starts join the present members.
@@ -268,9 +266,7 @@ impl Cluster {
                 _ => Err(std::io::Error::last_os_error()),
             });
         }
-        let child = command
-            .spawn()
-            .with_context(|| format!("cannot start {}", binary.display()))?;
+        let child = command.spawn().with_context(|| format!("cannot start {}", binary.display()))?;
         member.child = Some(child);
         member.starts += 1;
         Ok(())
@@ -332,10 +328,7 @@ impl Cluster {
                 let child = member.child.as_mut().context("the member does not run")?;
                 if let Some(status) = child.try_wait()? {
                     member.child = None;
-                    ensure!(
-                        status.success(),
-                        "member {index} ended with {status} after {cause}"
-                    );
+                    ensure!(status.success(), "member {index} ended with {status} after {cause}");
                     return Ok(());
                 }
             }
@@ -377,8 +370,7 @@ impl Cluster {
         let Some(child) = &member.child else { return false };
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap_or_default();
         // The state follows the name, which is in parentheses and may hold anything.
-        stat.rsplit_once(')')
-            .is_some_and(|(_, rest)| rest.trim_start().starts_with('T'))
+        stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with('T'))
     }
 
     /// Whether a member's process lives. One that ended by itself is noted.
@@ -392,9 +384,7 @@ impl Cluster {
             Ok(Some(status)) => {
                 let said = last_line(&self.log(index));
                 member.child = None;
-                member
-                    .surprises
-                    .push(format!("member {index} ended: {status}: {said}"));
+                member.surprises.push(format!("member {index} ended: {status}: {said}"));
                 false
             }
             Err(_) => false,
@@ -499,10 +489,7 @@ fn place(network: Option<&Network>, member: usize) -> Result<Place> {
     let (client, peer) = match network {
         Some(_) => {
             let address = address_of(member);
-            (
-                SocketAddr::from((address, CLIENT_PORT)),
-                SocketAddr::from((address, PEER_PORT)),
-            )
+            (SocketAddr::from((address, CLIENT_PORT)), SocketAddr::from((address, PEER_PORT)))
         }
         None => {
             let ports = kelson_ports::free_ports(2)?;
@@ -510,11 +497,7 @@ fn place(network: Option<&Network>, member: usize) -> Result<Place> {
             (on_loopback(ports[0]), on_loopback(ports[1]))
         }
     };
-    Ok(Place {
-        client,
-        peer,
-        shown: client,
-    })
+    Ok(Place { client, peer, shown: client })
 }
 
 /// The last line of a log, for messages.

@@ -131,10 +131,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;
     }
-    run(std::process::Command::new("cp")
-        .args(["-a", "--sparse=always"])
-        .arg(from)
-        .arg(to))
+    run(std::process::Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to))
 }
 
 /// Puts a copy back in place of what it was made of.
@@ -165,10 +162,7 @@ pub fn mount_small_disk(data: &Path) -> Result<()> {
     File::create(&image)?.set_len(DISK_BYTES)?;
     run(std::process::Command::new("mkfs.ext4").arg("-q").arg(&image))?;
     fs::create_dir_all(data)?;
-    run(std::process::Command::new("mount")
-        .args(["-o", "loop"])
-        .arg(&image)
-        .arg(data))?;
+    run(std::process::Command::new("mount").args(["-o", "loop"]).arg(&image).arg(data))?;
     // etcd and Kelson want their directory to themselves.
     fs::remove_dir(data.join("lost+found")).or_else(|_| fs::remove_dir_all(data.join("lost+found")))?;
     fs::set_permissions(data, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
@@ -223,9 +217,7 @@ mod tests {
         let before = vec![7; 4_000];
         let changed = |chance| {
             let directory = directory_with("a.wal", &before);
-            Damage::Flip(chance)
-                .inflict(directory.path())
-                .expect("there is a file");
+            Damage::Flip(chance).inflict(directory.path()).expect("there is a file");
             let after = fs::read(directory.path().join("a.wal")).expect("it is there");
             let differences = before.iter().zip(&after).enumerate();
             let differences: Vec<(usize, u32)> = differences
@@ -245,12 +237,8 @@ mod tests {
         let mut bytes = vec![7; 3_000];
         bytes.resize(10_000, 0);
         let directory = directory_with("a.wal", &bytes);
-        Damage::Truncate(1)
-            .inflict(directory.path())
-            .expect("there is a file");
-        let left = fs::read(directory.path().join("a.wal"))
-            .expect("it is there")
-            .len();
+        Damage::Truncate(1).inflict(directory.path()).expect("there is a file");
+        let left = fs::read(directory.path().join("a.wal")).expect("it is there").len();
         assert!((1_000..3_000).contains(&left), "{left}");
     }
 }

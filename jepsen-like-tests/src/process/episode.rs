@@ -91,11 +91,7 @@ pub async fn run_with(
         false => None,
     };
     let settings = settings(server, plan, directory, with_network)?;
-    let cluster = Arc::new(
-        Cluster::start(settings, network)
-            .await
-            .context("the cluster does not start")?,
-    );
+    let cluster = Arc::new(Cluster::start(settings, network).await.context("the cluster does not start")?);
     let ids = ids(&cluster).await?;
     for (member, id) in ids.iter().enumerate().take(plan.members) {
         recorder.process(member, *id, true);
@@ -125,10 +121,7 @@ fn clock_library(plan: &Plan) -> Result<Option<PathBuf>> {
     }
     let library = FAKETIME.iter().map(PathBuf::from).find(|path| path.exists());
     let library = library.with_context(|| {
-        format!(
-            "plan {} of seed {} wants clocks faked: install libfaketime",
-            plan.name, plan.seed
-        )
+        format!("plan {} of seed {} wants clocks faked: install libfaketime", plan.name, plan.seed)
     })?;
     Ok(Some(library))
 }
@@ -151,12 +144,7 @@ fn settings(server: &Server, plan: &Plan, directory: &Path, with_network: bool) 
 async fn ids(cluster: &Cluster) -> Result<Vec<u64>> {
     let mut ids = vec![0; cluster.size()];
     for member in cluster.present() {
-        let header = cluster
-            .admin(member)
-            .status()
-            .await
-            .ok()
-            .and_then(|status| status.header);
+        let header = cluster.admin(member).status().await.ok().and_then(|status| status.header);
         ids[member] = header.context("a member that served does not answer")?.member_id;
     }
     Ok(ids)
@@ -177,10 +165,8 @@ struct Episode<'a> {
 
 impl<'a> Episode<'a> {
     fn new(cluster: Arc<Cluster>, recorder: Arc<Recorder>, plan: &'a Plan, ids: Vec<u64>) -> Episode<'a> {
-        let shared = Shared {
-            compact_every_ms: Arc::new(AtomicU64::new(COMPACT_EVERY_MS)),
-            ..Shared::default()
-        };
+        let shared =
+            Shared { compact_every_ms: Arc::new(AtomicU64::new(COMPACT_EVERY_MS)), ..Shared::default() };
         Episode {
             cluster,
             recorder,
@@ -251,8 +237,7 @@ impl<'a> Episode<'a> {
     async fn healed(&self) -> Result<()> {
         let started = Instant::now();
         let result = self.cluster.wait_until_healthy(HEAL_PATIENCE).await;
-        self.recorder
-            .note(format!("healed after {:?}: {result:?}", started.elapsed()));
+        self.recorder.note(format!("healed after {:?}: {result:?}", started.elapsed()));
         result
     }
 
@@ -272,8 +257,7 @@ impl<'a> Episode<'a> {
         let summaries = summary::agreed(&self.cluster, &self.recorder, &members).await;
         if summaries.len() < members.len() {
             let (told, asked) = (summaries.len(), members.len());
-            self.breaches
-                .push(format!("{told} of {asked} members tell their state"));
+            self.breaches.push(format!("{told} of {asked} members tell their state"));
         }
         summaries
     }
@@ -295,19 +279,11 @@ impl<'a> Episode<'a> {
     }
 
     fn endpoints(&self) -> Vec<std::net::SocketAddr> {
-        (0..self.cluster.size())
-            .map(|member| self.cluster.endpoint(member))
-            .collect()
+        (0..self.cluster.size()).map(|member| self.cluster.endpoint(member)).collect()
     }
 
     fn client(&self, id: u32, pinned: Option<usize>) -> Client {
-        Client::new(
-            id,
-            self.plan.seed,
-            Arc::clone(&self.recorder),
-            self.endpoints(),
-            pinned,
-        )
+        Client::new(id, self.plan.seed, Arc::clone(&self.recorder), self.endpoints(), pinned)
     }
 
     /// Half of the clients know one member, the other half all; some of the former are patient.
@@ -368,8 +344,7 @@ impl<'a> Episode<'a> {
         let mut client = self.client(id, None);
         for member in (0..self.cluster.size()).filter(|member| !nemesis.is_retired(*member)) {
             let Some(all) = load::read_all(&mut client, member).await else {
-                self.breaches
-                    .push(format!("member {member} does not answer the last read"));
+                self.breaches.push(format!("member {member} does not answer the last read"));
                 continue;
             };
             let newest = all.header.revision;
@@ -387,23 +362,18 @@ impl<'a> Episode<'a> {
                 WATCH_PATIENCE,
             );
             if !watched.await {
-                self.breaches.push(format!(
-                    "member {member} does not show all events up to revision {newest}"
-                ));
+                self.breaches
+                    .push(format!("member {member} does not show all events up to revision {newest}"));
             }
             let deadline = Instant::now() + WATCH_PATIENCE;
             let behind = || {
-                seen.iter()
-                    .map(|seen| seen.load(Ordering::Relaxed))
-                    .min()
-                    .is_some_and(|seen| seen < newest)
+                seen.iter().map(|seen| seen.load(Ordering::Relaxed)).min().is_some_and(|seen| seen < newest)
             };
             while behind() && Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             if behind() {
-                self.breaches
-                    .push(format!("a watcher did not get to revision {newest} in time"));
+                self.breaches.push(format!("a watcher did not get to revision {newest} in time"));
             }
         }
     }

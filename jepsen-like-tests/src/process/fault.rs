@@ -291,10 +291,9 @@ impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Shape::Isolate(target) => write!(f, "{target} cut off from everybody"),
-            Shape::Halves(member) => write!(
-                f,
-                "a minority from member {member} cut off from the other members"
-            ),
+            Shape::Halves(member) => {
+                write!(f, "a minority from member {member} cut off from the other members")
+            }
             Shape::Bridge(member) => write!(f, "two halves that only share member {member}"),
             Shape::PeersOnly(target) => write!(f, "{target} cut off from the other members"),
             Shape::ClientsOnly(target) => write!(f, "{target} cut off from clients"),
@@ -335,11 +334,7 @@ impl fmt::Display for Fault {
             Fault::Lose { target, percent } => write!(f, "{percent} % of packets of {target} lost"),
             Fault::Reset(target) => write!(f, "connections of {target} reset"),
             Fault::Throttle { target, kilobytes } => write!(f, "{kilobytes} kB/s from {target}"),
-            Fault::Delay {
-                target,
-                least_ms,
-                most_ms,
-            } => {
+            Fault::Delay { target, least_ms, most_ms } => {
                 write!(f, "{least_ms}-{most_ms} ms of latency at {target}")
             }
             Fault::Transfer(target) => write!(f, "leadership offered to {target}"),

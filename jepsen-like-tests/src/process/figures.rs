@@ -46,12 +46,8 @@ impl Waits {
     fn above(&self, name: &str, median_max: f64, max: f64) -> Option<String> {
         let (median, longest) = self.median_and_max()?;
         let is_median_above = self.0.len() >= MEDIAN_OF_MIN && median > median_max;
-        (is_median_above || longest > max).then(|| {
-            format!(
-                "{name}: {}; must be {median_max:.0} and {max:.0} ms",
-                self.shown()
-            )
-        })
+        (is_median_above || longest > max)
+            .then(|| format!("{name}: {}; must be {median_max:.0} and {max:.0} ms", self.shown()))
     }
 }
 
@@ -82,10 +78,7 @@ impl Figures {
         let mut terms: Vec<u64> = operations.iter().filter_map(term).collect();
         terms.sort_unstable();
         terms.dedup();
-        let mut figures = Figures {
-            terms: terms.len() as u64,
-            ..Figures::default()
-        };
+        let mut figures = Figures { terms: terms.len() as u64, ..Figures::default() };
         let healed = history.phase(Phase::Final).unwrap_or(u64::MAX);
         for fault in history.faults() {
             let of_leader = fault.detail.contains("the leader");
@@ -101,17 +94,11 @@ impl Figures {
                     if fault.end - fault.start > OUTAGE_MAX {
                         figures.lose_leader.0.extend(outage(&operations, fault));
                     }
-                    figures
-                        .old_leader_reads
-                        .0
-                        .extend(read_through(&operations, fault));
+                    figures.old_leader_reads.0.extend(read_through(&operations, fault));
                 }
                 "isolate" if fault.detail.contains("a follower") && fault.end - fault.start > LONG_AWAY => {
                     let until = (fault.end + 10_000_000_000).min(healed);
-                    figures
-                        .follower_returns
-                        .0
-                        .extend(longest_gap(&operations, fault.end, until));
+                    figures.follower_returns.0.extend(longest_gap(&operations, fault.end, until));
                     let before = newest_term(&operations, fault.start, fault.end);
                     let after = newest_term(&operations, fault.end, until);
                     figures.follower_elections += after.saturating_sub(before);
@@ -168,19 +155,15 @@ impl Figures {
         .collect();
         if self.follower_elections > self.follower_returns.0.len() as u64 {
             let elections = self.follower_elections;
-            breaches.push(format!(
-                "follower return: {elections} elections, must be at most 1 for each return"
-            ));
+            breaches
+                .push(format!("follower return: {elections} elections, must be at most 1 for each return"));
         }
         breaches
     }
 }
 
 fn is_write(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Put(_) | Request::Txn(_) | Request::DeleteRange(_)
-    )
+    matches!(request, Request::Put(_) | Request::Txn(_) | Request::DeleteRange(_))
 }
 
 fn term(operation: &Operation) -> Option<u64> {
@@ -207,9 +190,7 @@ fn alone(history: &History, fault: &Fault) -> bool {
 fn read_through(operations: &[Operation], fault: &Fault) -> Option<f64> {
     let reads = operations.iter().filter(|operation| {
         operation.call >= fault.end
-            && operation
-                .member
-                .is_some_and(|member| fault.targets.contains(&member))
+            && operation.member.is_some_and(|member| fault.targets.contains(&member))
             && matches!(&operation.request, Request::Range(range) if !range.serializable)
             && matches!(operation.response(), Some(Response::Range(_)))
     });
@@ -238,18 +219,12 @@ fn longest_gap(operations: &[Operation], from: u64, until: u64) -> Option<f64> {
     moments.push(from);
     moments.push(until);
     moments.sort_unstable();
-    moments
-        .windows(2)
-        .map(|pair| millis(pair[1] - pair[0]))
-        .max_by(f64::total_cmp)
+    moments.windows(2).map(|pair| millis(pair[1] - pair[0])).max_by(f64::total_cmp)
 }
 
 /// Newest term seen in a span.
 fn newest_term(operations: &[Operation], from: u64, until: u64) -> u64 {
-    let terms = operations
-        .iter()
-        .filter(|operation| (from..until).contains(&operation.ret))
-        .filter_map(term);
+    let terms = operations.iter().filter(|operation| (from..until).contains(&operation.ret)).filter_map(term);
     terms.max().unwrap_or(0)
 }
 
@@ -260,13 +235,7 @@ mod tests {
 
     fn put(history: &mut History, id: u64, call: u64, ret: u64) {
         let request = Request::Put(Put::default());
-        history.push(Record::Call(Call {
-            at: call,
-            id,
-            client: 0,
-            member: Some(0),
-            request,
-        }));
+        history.push(Record::Call(Call { at: call, id, client: 0, member: Some(0), request }));
         let outcome = Outcome::Ok(Response::Put(PutResponse::default()));
         history.push(Record::Return(Return { at: ret, id, outcome }));
     }
@@ -274,12 +243,7 @@ mod tests {
     #[test]
     fn a_late_answer_is_not_the_first_write_after_a_restart() {
         let mut history = History::default();
-        for (id, call, ret) in [
-            (1, 1_000, 2_010),
-            (2, 1_990, 2_020),
-            (3, 2_100, 2_600),
-            (4, 2_500, 2_700),
-        ] {
+        for (id, call, ret) in [(1, 1_000, 2_010), (2, 1_990, 2_020), (3, 2_100, 2_600), (4, 2_500, 2_700)] {
             put(&mut history, id, call * 1_000_000, ret * 1_000_000);
         }
         history.push(Record::Fault(Fault {
@@ -306,20 +270,14 @@ mod tests {
         figures.kill_leader.0.push(3_100.0);
         figures.follower_elections = 2;
         let breaches = figures.breaches().join("; ");
-        assert!(
-            breaches.starts_with("leader crash: median 1900 ms, max 3100 ms of 4"),
-            "{breaches}"
-        );
+        assert!(breaches.starts_with("leader crash: median 1900 ms, max 3100 ms of 4"), "{breaches}");
         assert!(breaches.contains("follower return: 2 elections"), "{breaches}");
     }
 
     /// A single sample is no median: one split vote between the two remaining members can take 1.7 s.
     #[test]
     fn a_median_is_judged_once_there_are_enough_waits() {
-        let mut figures = Figures {
-            lose_leader: Waits(vec![1_700.0]),
-            ..Figures::default()
-        };
+        let mut figures = Figures { lose_leader: Waits(vec![1_700.0]), ..Figures::default() };
         assert!(figures.breaches().is_empty());
         figures.lose_leader = Waits(vec![1_700.0, 1_100.0, 1_600.0, 1_050.0, 1_800.0]);
         let breaches = figures.breaches().join("; ");

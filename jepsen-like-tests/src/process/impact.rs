@@ -26,24 +26,14 @@ impl UnderWay {
     /// None yet, in a cluster of `members`.
     #[must_use]
     pub fn new(members: usize) -> UnderWay {
-        UnderWay {
-            members,
-            faults: Mutex::default(),
-        }
+        UnderWay { members, faults: Mutex::default() }
     }
 
     /// A fault begins that loses these members.
     pub fn begin(&self, id: u64, lost: BTreeSet<usize>) {
         let mut faults = self.lock();
-        faults.push(Impact {
-            id,
-            lost,
-            majority_remains: true,
-        });
-        let lost: BTreeSet<usize> = faults
-            .iter()
-            .flat_map(|fault| fault.lost.iter().copied())
-            .collect();
+        faults.push(Impact { id, lost, majority_remains: true });
+        let lost: BTreeSet<usize> = faults.iter().flat_map(|fault| fault.lost.iter().copied()).collect();
         if self.members - lost.len() <= self.members / 2 {
             for fault in &mut *faults {
                 fault.majority_remains = false;

@@ -48,11 +48,7 @@ fn share_of_successes(outcome: &Outcome) -> Vec<String> {
     let mut reasons = Vec::new();
     for (phase, calls) in [("calm", outcome.calm), ("healed", outcome.healed)] {
         if share(calls.ok, calls) < CALM_OK_MIN {
-            reasons.push(format!(
-                "{phase} phase: only {} of {} calls succeeded",
-                calls.ok,
-                calls.total()
-            ));
+            reasons.push(format!("{phase} phase: only {} of {} calls succeeded", calls.ok, calls.total()));
         }
     }
     reasons
@@ -61,9 +57,7 @@ fn share_of_successes(outcome: &Outcome) -> Vec<String> {
 /// Whether so many calls of the load stayed unknown that the checkers had too little to go on. Probes are
 /// apart.
 fn too_little_known(operations: &[Operation]) -> Option<String> {
-    let load = operations
-        .iter()
-        .filter(|operation| !is_probe(&operation.request));
+    let load = operations.iter().filter(|operation| !is_probe(&operation.request));
     let (mut calls, mut unknown) = (0_u64, 0_u64);
     for operation in load {
         calls += 1;
@@ -82,8 +76,7 @@ fn without_effect(history: &History) -> Vec<String> {
         *effects.entry(&fault.kind).or_default() |= fault.took_effect || is_excused;
     }
     let idle = effects.into_iter().filter(|(_, took_effect)| !took_effect);
-    idle.map(|(kind, _)| format!("no fault of kind {kind} took effect"))
-        .collect()
+    idle.map(|(kind, _)| format!("no fault of kind {kind} took effect")).collect()
 }
 
 /// Whether `other`, of another kind, took effect on a member of `fault` while that lasted.
@@ -151,11 +144,7 @@ mod tests {
         let none: [&str; 0] = [];
         assert_eq!(judged(fault("isolate", 0, 10, 40, true)), none);
         let idle = ["no fault of kind bandwidth took effect"];
-        assert_eq!(
-            judged(fault("isolate", 1, 10, 40, true)),
-            idle,
-            "of another member"
-        );
+        assert_eq!(judged(fault("isolate", 1, 10, 40, true)), idle, "of another member");
         assert_eq!(judged(fault("isolate", 0, 10, 20, true)), idle, "over by then");
     }
 
@@ -164,30 +153,14 @@ mod tests {
         let mut outcome = Outcome {
             history: History::default(),
             members: Vec::new(),
-            calm: Calls {
-                ok: 49,
-                failed: 51,
-                unknown: 0,
-            },
-            healed: Calls {
-                ok: 9,
-                failed: 1,
-                unknown: 0,
-            },
-            total: Calls {
-                ok: 58,
-                failed: 22,
-                unknown: 20,
-            },
+            calm: Calls { ok: 49, failed: 51, unknown: 0 },
+            healed: Calls { ok: 9, failed: 1, unknown: 0 },
+            total: Calls { ok: 58, failed: 22, unknown: 20 },
             logged: Counts::default(),
             breaches: Vec::new(),
         };
         outcome.breaches.push("member 1 ended".to_owned());
-        assert!(
-            judge(&outcome, &Limits::default())
-                .reasons
-                .contains(&"member 1 ended".to_owned())
-        );
+        assert!(judge(&outcome, &Limits::default()).reasons.contains(&"member 1 ended".to_owned()));
         let reasons = share_of_successes(&outcome).join("; ");
         assert!(reasons.contains("calm phase: only 49 of 100"), "{reasons}");
     }
@@ -196,24 +169,11 @@ mod tests {
     fn too_many_unknown_calls_are_a_reason_and_probes_are_not() {
         let mut history = History::default();
         let mut call = |id, key: &str, returns| {
-            let request = Request::Put(Put {
-                key: key.into(),
-                ..Put::default()
-            });
-            history.push(Record::Call(Call {
-                at: id,
-                id,
-                client: 0,
-                member: None,
-                request,
-            }));
+            let request = Request::Put(Put { key: key.into(), ..Put::default() });
+            history.push(Record::Call(Call { at: id, id, client: 0, member: None, request }));
             if returns {
                 let outcome = Response::Put(PutResponse::default());
-                history.push(Record::Return(Return {
-                    at: id + 1,
-                    id,
-                    outcome: Answer::Ok(outcome),
-                }));
+                history.push(Record::Return(Return { at: id + 1, id, outcome: Answer::Ok(outcome) }));
             }
         };
         (0..60).for_each(|id| call(id, "r/1", true));

@@ -50,17 +50,13 @@ pub async fn lease(client: &mut Client, shared: &Shared) {
             let question = LeaseId { id, keys: true };
             client.call(Request::LeaseTimeToLive(question)).await;
         }
-        let kept = client
-            .call(Request::LeaseKeepAlive(LeaseId { id, keys: false }))
-            .await;
+        let kept = client.call(Request::LeaseKeepAlive(LeaseId { id, keys: false })).await;
         if matches!(kept, Some(Response::LeaseKeepAlive(answer)) if answer.ttl == 0) {
             return;
         }
     }
     if client.rng.random_bool(0.3) {
-        client
-            .call(Request::LeaseRevoke(LeaseId { id, keys: false }))
-            .await;
+        client.call(Request::LeaseRevoke(LeaseId { id, keys: false })).await;
     } else {
         // Left to end; somebody else's keys may come meanwhile.
         let rest = client.rng.random_range(0..2_000);
@@ -69,11 +65,7 @@ pub async fn lease(client: &mut Client, shared: &Shared) {
 }
 
 async fn grant(client: &mut Client, ttl: i64) -> Option<i64> {
-    let id = if client.rng.random_bool(0.3) {
-        client.rng.random_range(1..i64::MAX)
-    } else {
-        0
-    };
+    let id = if client.rng.random_bool(0.3) { client.rng.random_range(1..i64::MAX) } else { 0 };
     match client.call(Request::LeaseGrant(LeaseGrant { id, ttl })).await? {
         Response::LeaseGrant(granted) => Some(granted.id),
         _ => None,
@@ -101,9 +93,7 @@ pub async fn lock(client: &mut Client, shared: &Shared) {
     };
     let mine = entered.header.revision;
     while shared.goes_on() && granted.elapsed() < Duration::from_secs(8) {
-        client
-            .call(Request::LeaseKeepAlive(LeaseId { id, keys: false }))
-            .await;
+        client.call(Request::LeaseKeepAlive(LeaseId { id, keys: false })).await;
         let first = crate::history::Range {
             limit: 1,
             sort_order: SortOrder::Ascend,
@@ -124,15 +114,9 @@ pub async fn lock(client: &mut Client, shared: &Shared) {
     }
     // One in five forgets it; the lease ends the lock.
     if client.rng.random_bool(0.8) {
-        let delete = DeleteRange {
-            key,
-            prev_kv: true,
-            ..DeleteRange::default()
-        };
+        let delete = DeleteRange { key, prev_kv: true, ..DeleteRange::default() };
         client.call(Request::DeleteRange(delete)).await;
-        client
-            .call(Request::LeaseRevoke(LeaseId { id, keys: false }))
-            .await;
+        client.call(Request::LeaseRevoke(LeaseId { id, keys: false })).await;
     }
 }
 

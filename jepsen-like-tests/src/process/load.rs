@@ -17,16 +17,7 @@ use crate::history::{
 };
 
 /// Kinds of work, in the order clients take them up.
-pub const KINDS: &[&str] = &[
-    "register",
-    "append",
-    "lease",
-    "txn",
-    "kubernetes",
-    "set",
-    "lock",
-    "queue",
-];
+pub const KINDS: &[&str] = &["register", "append", "lease", "txn", "kubernetes", "set", "lock", "queue"];
 
 /// Rest between two calls of a client, in ms: keeps a history at a size that is checked in seconds.
 const REST_MS: std::ops::Range<u64> = 4..16;
@@ -94,11 +85,7 @@ pub async fn compactor(mut client: Client, shared: Arc<Shared>) {
     while shared.goes_on() {
         let pause = shared.compact_every_ms.load(Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        let range = Range {
-            key: "compact".into(),
-            count_only: true,
-            ..Range::default()
-        };
+        let range = Range { key: "compact".into(), count_only: true, ..Range::default() };
         let Some(found) = client.range(range).await else {
             continue;
         };
@@ -126,11 +113,7 @@ async fn register(client: &mut Client, shared: &Shared, state: &mut State) {
             remember(shared, state, found);
         }
         30..40 => {
-            let range = Range {
-                key: key.as_str().into(),
-                serializable: true,
-                ..Range::default()
-            };
+            let range = Range { key: key.as_str().into(), serializable: true, ..Range::default() };
             client.range(range).await;
         }
         40..60 => {
@@ -161,17 +144,8 @@ async fn register(client: &mut Client, shared: &Shared, state: &mut State) {
 async fn past(client: &mut Client, shared: &Shared) {
     let newest = shared.revision.load(Ordering::Relaxed);
     let compacted = shared.compacted.load(Ordering::Relaxed);
-    let between = client
-        .rng
-        .random_range(compacted.min(newest)..=newest.max(compacted));
-    let candidates = [
-        compacted - 1,
-        compacted,
-        compacted + 1,
-        between,
-        newest,
-        newest + 1_000_000,
-    ];
+    let between = client.rng.random_range(compacted.min(newest)..=newest.max(compacted));
+    let candidates = [compacted - 1, compacted, compacted + 1, between, newest, newest + 1_000_000];
     let revision = *candidates.choose(&mut client.rng).expect("not empty");
     let prefixes = ["r/", "t/", PREFIX, "s/"];
     let prefix = *prefixes.choose(&mut client.rng).expect("not empty");
@@ -197,10 +171,7 @@ async fn append(client: &mut Client) {
     lists.shuffle(&mut client.rng);
     let reads = client.rng.random_bool(0.4);
     lists.truncate(if reads { 3 } else { client.rng.random_range(1..=2) });
-    let read = Txn {
-        success: lists.iter().map(range_op).collect(),
-        ..Txn::default()
-    };
+    let read = Txn { success: lists.iter().map(range_op).collect(), ..Txn::default() };
     let Some(found) = client.txn(read).await.filter(|_| !reads) else {
         return;
     };
@@ -225,9 +196,8 @@ async fn append(client: &mut Client) {
 async fn transaction(client: &mut Client, shared: &Shared, state: &mut State) {
     let mut keys: Vec<Blob> = (0..8).map(|key| format!("t/{key}").into()).collect();
     let count = client.rng.random_range(1..=4);
-    let chosen: Vec<Blob> = (0..count)
-        .map(|_| keys.swap_remove(client.rng.random_range(0..keys.len())))
-        .collect();
+    let chosen: Vec<Blob> =
+        (0..count).map(|_| keys.swap_remove(client.rng.random_range(0..keys.len()))).collect();
     let compare = match &state.last {
         Some(last) => vec![compare_of(client, last)],
         None => Vec::new(),
@@ -239,42 +209,25 @@ async fn transaction(client: &mut Client, shared: &Shared, state: &mut State) {
     for key in &chosen {
         let value = client.value();
         success.push(match client.rng.random_range(0..10) {
-            0 => TxnOp::DeleteRange(DeleteRange {
-                key: key.clone(),
-                prev_kv: true,
-                ..DeleteRange::default()
-            }),
+            0 => {
+                TxnOp::DeleteRange(DeleteRange { key: key.clone(), prev_kv: true, ..DeleteRange::default() })
+            }
             1..3 => TxnOp::Txn(Txn {
                 compare: vec![equal(key, CompareTarget::Version(0))],
                 success: vec![put_op(key, value)],
                 failure: vec![range_op(key)],
             }),
-            _ => TxnOp::Put(Put {
-                key: key.clone(),
-                value,
-                prev_kv: true,
-                ..Put::default()
-            }),
+            _ => TxnOp::Put(Put { key: key.clone(), value, prev_kv: true, ..Put::default() }),
         });
     }
-    let impossible = if client.rng.random_bool(0.05) {
-        1_000_000
-    } else {
-        0
-    };
+    let impossible = if client.rng.random_bool(0.05) { 1_000_000 } else { 0 };
     success.push(TxnOp::Range(Range {
         revision: impossible * shared.revision.load(Ordering::Relaxed).max(1),
         ..prefixed("t/")
     }));
     let failure = chosen.iter().map(range_op).collect();
     let read = chosen[0].clone();
-    client
-        .txn(Txn {
-            compare,
-            success,
-            failure,
-        })
-        .await;
+    client.txn(Txn { compare, success, failure }).await;
     if client.rng.random_bool(0.5)
         && let Some(found) = client.get(&read.text()).await
     {
@@ -308,12 +261,9 @@ fn compare_of(client: &mut Client, last: &KeyValue) -> Compare {
 /// What an API server does: create if absent, update if unchanged, delete if unchanged, list in pages at one
 /// revision.
 async fn kubernetes(client: &mut Client, shared: &Shared, state: &mut State) {
-    let key: Blob = format!(
-        "/registry/pods/ns{}/p{}",
-        client.rng.random_range(0..2),
-        client.rng.random_range(0..12)
-    )
-    .into();
+    let key: Blob =
+        format!("/registry/pods/ns{}/p{}", client.rng.random_range(0..2), client.rng.random_range(0..12))
+            .into();
     let last = state.last.take().filter(|last| last.key == key);
     let known = last.map_or(0, |last| last.mod_revision);
     match client.rng.random_range(0..10) {
@@ -325,10 +275,7 @@ async fn kubernetes(client: &mut Client, shared: &Shared, state: &mut State) {
         4 => {
             let txn = Txn {
                 compare: vec![equal(&key, CompareTarget::Mod(known))],
-                success: vec![TxnOp::DeleteRange(DeleteRange {
-                    key: key.clone(),
-                    ..DeleteRange::default()
-                })],
+                success: vec![TxnOp::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() })],
                 failure: vec![range_op(&key)],
             };
             keep(state, client.txn(txn).await);
@@ -353,10 +300,7 @@ fn keep(state: &mut State, found: Option<crate::history::TxnResponse>) {
 
 /// A list in pages: all of them at the revision of the first.
 async fn pages(client: &mut Client, shared: &Shared) {
-    let mut page = Range {
-        limit: client.rng.random_range(1..8),
-        ..prefixed("/registry/")
-    };
+    let mut page = Range { limit: client.rng.random_range(1..8), ..prefixed("/registry/") };
     loop {
         let Some(found) = client.range(page.clone()).await else {
             return;
@@ -419,12 +363,8 @@ async fn queue(client: &mut Client) {
         client.put(&format!("q/{value}"), value).await;
         return;
     }
-    let oldest = Range {
-        limit: 1,
-        sort_order: SortOrder::Ascend,
-        sort_target: SortTarget::Create,
-        ..prefixed("q/")
-    };
+    let oldest =
+        Range { limit: 1, sort_order: SortOrder::Ascend, sort_target: SortTarget::Create, ..prefixed("q/") };
     let Some(found) = client.range(oldest).await else {
         return;
     };
@@ -444,11 +384,7 @@ async fn queue(client: &mut Client) {
 /// All keys that begin so. The prefix must not end in 0xff.
 #[must_use]
 pub fn prefixed(prefix: &str) -> Range {
-    Range {
-        key: prefix.into(),
-        range_end: after(prefix),
-        ..Range::default()
-    }
+    Range { key: prefix.into(), range_end: after(prefix), ..Range::default() }
 }
 
 /// The first key after all that begin so.
@@ -460,36 +396,20 @@ pub fn after(prefix: &str) -> Blob {
 }
 
 pub(super) fn equal(key: &Blob, target: CompareTarget) -> Compare {
-    Compare {
-        key: key.clone(),
-        range_end: Blob::default(),
-        result: CompareResult::Equal,
-        target,
-    }
+    Compare { key: key.clone(), range_end: Blob::default(), result: CompareResult::Equal, target }
 }
 
 pub(super) fn put_op(key: &Blob, value: Blob) -> TxnOp {
-    TxnOp::Put(Put {
-        key: key.clone(),
-        value,
-        ..Put::default()
-    })
+    TxnOp::Put(Put { key: key.clone(), value, ..Put::default() })
 }
 
 pub(super) fn range_op(key: &Blob) -> TxnOp {
-    TxnOp::Range(Range {
-        key: key.clone(),
-        ..Range::default()
-    })
+    TxnOp::Range(Range { key: key.clone(), ..Range::default() })
 }
 
 /// Reads everything at one member, as the last word of an episode.
 pub async fn read_all(client: &mut Client, member: usize) -> Option<RangeResponse> {
-    let everything = Range {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        ..Range::default()
-    };
+    let everything = Range { key: vec![0].into(), range_end: vec![0].into(), ..Range::default() };
     match client.call_at(member, Request::Range(everything)).await? {
         crate::history::Response::Range(found) => Some(found),
         _ => None,

@@ -24,10 +24,7 @@ impl Counts {
     #[must_use]
     pub fn of(log: &str) -> Counts {
         let count = |marks| lines_with(log, marks).count() as u64;
-        Counts {
-            snapshot_installs: count(SNAPSHOT_INSTALLED),
-            torn_tails: count(TAIL_CUT),
-        }
+        Counts { snapshot_installs: count(SNAPSHOT_INSTALLED), torn_tails: count(TAIL_CUT) }
     }
 
     /// Adds those of another member.
@@ -44,8 +41,7 @@ pub fn panic_in(log: &str) -> Option<&str> {
 }
 
 fn lines_with<'a>(log: &'a str, marks: &'static [&'static str]) -> impl Iterator<Item = &'a str> {
-    log.lines()
-        .filter(|line| marks.iter().any(|mark| line.contains(mark)))
+    log.lines().filter(|line| marks.iter().any(|mark| line.contains(mark)))
 }
 
 #[cfg(test)]
@@ -60,21 +56,14 @@ mod tests {
     fn a_log_is_counted() {
         let mut counts = Counts::of(LOG);
         counts.add(Counts::of(LOG));
-        let expected = Counts {
-            snapshot_installs: 4,
-            torn_tails: 2,
-        };
+        let expected = Counts { snapshot_installs: 4, torn_tails: 2 };
         assert_eq!(counts, expected);
         assert_eq!(panic_in(LOG), None);
     }
 
     #[test]
     fn panics_are_found_in_both_languages() {
-        for line in [
-            "thread 'x' panicked at src/a.rs",
-            "panic: oh",
-            r#"{"level":"panic"}"#,
-        ] {
+        for line in ["thread 'x' panicked at src/a.rs", "panic: oh", r#"{"level":"panic"}"#] {
             assert_eq!(panic_in(&format!("{LOG}\n{line}\n")), Some(line));
         }
     }

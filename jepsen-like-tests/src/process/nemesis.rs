@@ -144,11 +144,7 @@ impl Nemesis {
     #[must_use]
     pub fn is_retired(&self, member: usize) -> bool {
         !self.cluster.present().contains(&member)
-            || self
-                .retired
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .contains(&member)
+            || self.retired.lock().unwrap_or_else(PoisonError::into_inner).contains(&member)
     }
 
     async fn track(&self, track: &Track) -> Result<()> {
@@ -157,8 +153,7 @@ impl Nemesis {
             if step.fault.needs_namespaces() && self.cluster.network().is_none() {
                 continue;
             }
-            self.make(&step.fault, Duration::from_millis(step.lasts_ms))
-                .await?;
+            self.make(&step.fault, Duration::from_millis(step.lasts_ms)).await?;
         }
         Ok(())
     }
@@ -167,12 +162,8 @@ impl Nemesis {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let targets = self.targets(fault).await;
         let start = self.recorder.now();
-        self.under_way
-            .begin(id, lost(fault, &targets, self.cluster.size()));
-        let effect = self
-            .perform(id, fault, &targets, lasts)
-            .await
-            .with_context(|| fault.to_string());
+        self.under_way.begin(id, lost(fault, &targets, self.cluster.size()));
+        let effect = self.perform(id, fault, &targets, lasts).await.with_context(|| fault.to_string());
         let majority_remains = self.under_way.end(id);
         let effect = effect?;
         let made = Made {
@@ -203,21 +194,14 @@ impl Nemesis {
             Fault::Pause(_) => self.pause(targets, lasts).await,
             Fault::Cut(shape) => self.cut(id, shape, targets, lasts).await,
             Fault::Flap { period_ms, .. } => {
-                self.flap(id, targets[0], Duration::from_millis(period_ms), lasts)
-                    .await
+                self.flap(id, targets[0], Duration::from_millis(period_ms), lasts).await
             }
             Fault::Lose { percent, .. } => {
-                self.block(id, vec![(targets[0], both(None, Fate::Lose(percent)))], lasts)
-                    .await
+                self.block(id, vec![(targets[0], both(None, Fate::Lose(percent)))], lasts).await
             }
-            Fault::Reset(_) => {
-                self.block(id, vec![(targets[0], both(None, Fate::Reset))], lasts)
-                    .await
-            }
+            Fault::Reset(_) => self.block(id, vec![(targets[0], both(None, Fate::Reset))], lasts).await,
             Fault::Throttle { kilobytes, .. } => self.throttle(targets[0], kilobytes, lasts).await,
-            Fault::Delay {
-                least_ms, most_ms, ..
-            } => self.delay(targets[0], least_ms, most_ms, lasts).await,
+            Fault::Delay { least_ms, most_ms, .. } => self.delay(targets[0], least_ms, most_ms, lasts).await,
             Fault::Transfer(_) => self.transfer(targets[0]).await,
             Fault::Compact { every_ms } => self.compact(every_ms, lasts).await,
             Fault::Flip(_, chance) => self.damage(targets[0], Damage::Flip(chance), lasts).await,
@@ -244,10 +228,7 @@ impl Nemesis {
         if self.cluster.running_binary(target).as_ref() != Some(&binary) {
             bail!("member {target} does not run {}", binary.display());
         }
-        Ok(Effect {
-            took: true,
-            detail: format!("it serves as {}", binary.display()),
-        })
+        Ok(Effect { took: true, detail: format!("it serves as {}", binary.display()) })
     }
 
     async fn kill(&self, targets: &[usize], lasts: Duration) -> Result<Effect> {
@@ -259,10 +240,7 @@ impl Nemesis {
         }
         Ok(Effect {
             took: down && killed.iter().any(|killed| *killed),
-            detail: format!(
-                "{} ended by signal 9",
-                killed.iter().filter(|killed| **killed).count()
-            ),
+            detail: format!("{} ended by signal 9", killed.iter().filter(|killed| **killed).count()),
         })
     }
 
@@ -278,17 +256,11 @@ impl Nemesis {
             stopped = targets.iter().all(|target| self.cluster.is_paused(*target));
         }
         tokio::time::sleep_until(deadline).await;
-        let still = targets
-            .iter()
-            .filter(|target| self.cluster.is_paused(**target))
-            .count();
+        let still = targets.iter().filter(|target| self.cluster.is_paused(**target)).count();
         for target in targets {
             self.cluster.signal(*target, libc::SIGCONT);
         }
-        Ok(Effect {
-            took: stopped,
-            detail: format!("{still} stopped to the end"),
-        })
+        Ok(Effect { took: stopped, detail: format!("{still} stopped to the end") })
     }
 
     async fn cut(&self, id: u64, shape: Shape, targets: &[usize], lasts: Duration) -> Result<Effect> {
@@ -298,11 +270,8 @@ impl Nemesis {
                 .into_iter()
                 .filter(|other| *other != member)
                 .flat_map(|other| directions.iter().map(move |direction| (other, *direction)));
-            let rules = rules.map(|(other, direction)| Rule {
-                direction,
-                other: self.ipv4(other),
-                fate: Fate::Drop,
-            });
+            let rules =
+                rules.map(|(other, direction)| Rule { direction, other: self.ipv4(other), fate: Fate::Drop });
             (member, rules.collect::<Vec<Rule>>())
         };
         let both_ways = [Direction::In, Direction::Out];
@@ -311,16 +280,11 @@ impl Nemesis {
             Shape::Isolate(_) => vec![(target, both(None, Fate::Drop))],
             Shape::Halves(_) => {
                 let rest: Vec<usize> = (0..size).filter(|member| !targets.contains(member)).collect();
-                targets
-                    .iter()
-                    .map(|member| between(*member, rest.clone(), &both_ways))
-                    .collect()
+                targets.iter().map(|member| between(*member, rest.clone(), &both_ways)).collect()
             }
             Shape::Bridge(_) => {
                 let (one, other) = halves_around(target, size);
-                one.iter()
-                    .map(|member| between(*member, other.clone(), &both_ways))
-                    .collect()
+                one.iter().map(|member| between(*member, other.clone(), &both_ways)).collect()
             }
             Shape::PeersOnly(_) => vec![between(target, (0..size).collect(), &both_ways)],
             Shape::ClientsOnly(_) => vec![(target, both(Some(CLIENTS), Fate::Drop))],
@@ -335,19 +299,13 @@ impl Nemesis {
         let barriers = self.raise(id, walls).await?;
         tokio::time::sleep(lasts).await;
         let matched = lower(barriers).await?;
-        Ok(Effect {
-            took: matched > 0,
-            detail: format!("{matched} packets"),
-        })
+        Ok(Effect { took: matched > 0, detail: format!("{matched} packets") })
     }
 
     async fn raise(&self, id: u64, walls: Vec<(usize, Vec<Rule>)>) -> Result<Vec<Barrier>> {
         let network = Arc::clone(self.cluster.network().context("this needs namespaces")?);
         blocking(move || {
-            walls
-                .iter()
-                .map(|(member, rules)| Barrier::raise(&network, *member, id, rules))
-                .collect()
+            walls.iter().map(|(member, rules)| Barrier::raise(&network, *member, id, rules)).collect()
         })
         .await
     }
@@ -362,10 +320,7 @@ impl Nemesis {
             turns += 1;
             tokio::time::sleep(period).await;
         }
-        Ok(Effect {
-            took: matched > 0,
-            detail: format!("{turns} turns, {matched} packets"),
-        })
+        Ok(Effect { took: matched > 0, detail: format!("{turns} turns, {matched} packets") })
     }
 
     async fn throttle(&self, target: usize, kilobytes: u32, lasts: Duration) -> Result<Effect> {
@@ -373,10 +328,7 @@ impl Nemesis {
         let throttle = blocking(move || Throttle::tighten(&network, target, kilobytes)).await?;
         tokio::time::sleep(lasts).await;
         let held = blocking(move || throttle.loosen()).await?;
-        Ok(Effect {
-            took: held > 0,
-            detail: format!("held back {held} times"),
-        })
+        Ok(Effect { took: held > 0, detail: format!("held back {held} times") })
     }
 
     async fn delay(&self, target: usize, least_ms: u64, most_ms: u64, lasts: Duration) -> Result<Effect> {
@@ -386,24 +338,14 @@ impl Nemesis {
         tokio::time::sleep(lasts).await;
         delay.set(Duration::ZERO, Duration::ZERO);
         let held = delay.held() - before;
-        Ok(Effect {
-            took: held > 0,
-            detail: format!("{held} pieces held"),
-        })
+        Ok(Effect { took: held > 0, detail: format!("{held} pieces held") })
     }
 
     async fn transfer(&self, wanted: usize) -> Result<Effect> {
         let Some(leader) = self.cluster.leader().await else {
-            return Ok(Effect {
-                took: false,
-                detail: "no leader".to_owned(),
-            });
+            return Ok(Effect { took: false, detail: "no leader".to_owned() });
         };
-        let wanted = if wanted == leader {
-            self.next_after(wanted)
-        } else {
-            wanted
-        };
+        let wanted = if wanted == leader { self.next_after(wanted) } else { wanted };
         let answer = self.cluster.admin(leader).move_leader(self.id(wanted)).await;
         let deadline = Instant::now() + TRANSFER_PATIENCE;
         let mut now = self.cluster.leader().await;
@@ -424,10 +366,7 @@ impl Nemesis {
         tokio::time::sleep(lasts).await;
         self.compact_every_ms.store(usual, Ordering::Relaxed);
         let done = self.compactions.load(Ordering::Relaxed) - before;
-        Ok(Effect {
-            took: done > 0,
-            detail: format!("{done} done"),
-        })
+        Ok(Effect { took: done > 0, detail: format!("{done} done") })
     }
 
     /// Damage to the files of a stopped member. It must refuse to start and say why, or come back none the
@@ -437,10 +376,7 @@ impl Nemesis {
     async fn damage(&self, target: usize, damage: Damage, lasts: Duration) -> Result<Effect> {
         let deadline = Instant::now() + lasts;
         let killed = self.down(target);
-        let (data, copy) = (
-            self.cluster.data(target),
-            self.cluster.data(target).with_extension("copy"),
-        );
+        let (data, copy) = (self.cluster.data(target), self.cluster.data(target).with_extension("copy"));
         let log = self.cluster.log(target);
         let logged = std::fs::metadata(&log).map_or(0, |metadata| metadata.len());
         let done = {
@@ -472,10 +408,7 @@ impl Nemesis {
             let said = damage::text_from(&log, logged);
             let reason = last_line(&log);
             if said.contains(damage::IN_TOUCH) {
-                self.retired
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .insert(target);
+                self.retired.lock().unwrap_or_else(PoisonError::into_inner).insert(target);
                 format!("it left for good: {reason}")
             } else {
                 blocking(move || damage::restore(&copy, &data)).await?;
@@ -483,10 +416,7 @@ impl Nemesis {
                 format!("it refused: {reason}")
             }
         };
-        Ok(Effect {
-            took: killed,
-            detail: format!("{done}; {ending}"),
-        })
+        Ok(Effect { took: killed, detail: format!("{done}; {ending}") })
     }
 
     async fn fill_disk(&self, target: usize, lasts: Duration) -> Result<Effect> {
@@ -507,10 +437,7 @@ impl Nemesis {
             detail += &format!("; it ended: {}", last_line(&self.cluster.log(target)));
             self.up(target)?;
         }
-        Ok(Effect {
-            took: full > 0,
-            detail,
-        })
+        Ok(Effect { took: full > 0, detail })
     }
 
     /// Whether a member's process ends within this time. Returns as soon as it has ended, unless it `waits`.
@@ -540,15 +467,7 @@ impl Nemesis {
             tokio::time::sleep_until(deadline).await;
         }
         set(0)?;
-        Ok(Effect {
-            took,
-            detail: if took {
-                "clocks preloaded"
-            } else {
-                "no clock preloaded"
-            }
-            .to_owned(),
-        })
+        Ok(Effect { took, detail: if took { "clocks preloaded" } else { "no clock preloaded" }.to_owned() })
     }
 
     fn id(&self, member: usize) -> u64 {
@@ -558,11 +477,7 @@ impl Nemesis {
     /// Returns the present member with the next higher number, or else the first one.
     fn next_after(&self, member: usize) -> usize {
         let present = self.cluster.present();
-        present
-            .iter()
-            .copied()
-            .find(|other| *other > member)
-            .unwrap_or(present[0])
+        present.iter().copied().find(|other| *other > member).unwrap_or(present[0])
     }
 
     fn down(&self, member: usize) -> bool {
@@ -613,13 +528,7 @@ impl Nemesis {
 
 /// A rule for each way.
 fn both(other: Option<std::net::Ipv4Addr>, fate: Fate) -> Vec<Rule> {
-    [Direction::In, Direction::Out]
-        .map(|direction| Rule {
-            direction,
-            other,
-            fate,
-        })
-        .to_vec()
+    [Direction::In, Direction::Out].map(|direction| Rule { direction, other, fate }).to_vec()
 }
 
 async fn lower(barriers: Vec<Barrier>) -> Result<u64> {
@@ -628,7 +537,5 @@ async fn lower(barriers: Vec<Barrier>) -> Result<u64> {
 
 /// Runs what would block the clients on a thread of its own.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .context("the thread panicked")?
+    tokio::task::spawn_blocking(work).await.context("the thread panicked")?
 }

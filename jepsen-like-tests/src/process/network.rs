@@ -116,10 +116,7 @@ pub fn address_of(member: usize) -> Ipv4Addr {
 /// Makes the namespace of `member`, and joins it to the bridge.
 fn join_bridge(member: usize) -> Result<Namespace> {
     let namespace = Namespace::new().context("cannot make a namespace")?;
-    ip(&format!(
-        "link add kjveth{member} type veth peer name eth0 netns {}",
-        namespace.path()
-    ))?;
+    ip(&format!("link add kjveth{member} type veth peer name eth0 netns {}", namespace.path()))?;
     ip(&format!("link set kjveth{member} master {BRIDGE} up"))?;
     namespace.ip(&format!("address add {}/24 dev eth0", address_of(member)))?;
     namespace.ip("link set eth0 up")?;
@@ -146,14 +143,8 @@ pub fn run(command: &mut Command) -> Result<()> {
 /// As [`run`].
 pub fn output(command: &mut Command) -> Result<String> {
     let shown = format!("{command:?}");
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = command
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("cannot run {shown}"))?;
+    let Output { status, stdout, stderr } =
+        command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {shown}"))?;
     if !status.success() {
         bail!("{shown}: {status}: {}", String::from_utf8_lossy(&stderr).trim());
     }

@@ -26,39 +26,19 @@ pub struct Lengths {
 }
 
 /// Phase lengths of an episode in a campaign.
-pub const USUAL: Lengths = Lengths {
-    calm_ms: 3_000,
-    faults_ms: 15_000..=30_000,
-    healed_ms: 5_000,
-};
+pub const USUAL: Lengths = Lengths { calm_ms: 3_000, faults_ms: 15_000..=30_000, healed_ms: 5_000 };
 
 /// Phase lengths of an episode in `cargo test-all` and with `--short`.
-pub const SHORT: Lengths = Lengths {
-    calm_ms: 2_000,
-    faults_ms: 10_000..=14_000,
-    healed_ms: 4_000,
-};
+pub const SHORT: Lengths = Lengths { calm_ms: 2_000, faults_ms: 10_000..=14_000, healed_ms: 4_000 };
 
 /// The plans that `--plan gate` and `cargo test-all` cycle through, one episode each.
-pub const GATE: &[&str] = &[
-    "kill",
-    "partition",
-    "pause",
-    "mixed",
-    "damage",
-    "disk-full",
-    "left-behind",
-    "mixed",
-    "kill-all",
-];
+pub const GATE: &[&str] =
+    &["kill", "partition", "pause", "mixed", "damage", "disk-full", "left-behind", "mixed", "kill-all"];
 
 /// Plans by name, each with what it does. `mixed` comes on top.
 pub const NAMES: &[(&str, &str)] = &[
     ("calm", "no fault at all"),
-    (
-        "kill",
-        "kill -9 of the leader, one, a minority, a majority or all; restart after 0-10 s",
-    ),
+    ("kill", "kill -9 of the leader, one, a minority, a majority or all; restart after 0-10 s"),
     ("kill-leader", "kill -9 of the leader, restart after 2-4 s"),
     ("kill-all", "kill -9 of all members, restart at once"),
     ("pause", "SIGSTOP of the leader, one, or all, for 0.1-10 s"),
@@ -67,38 +47,20 @@ pub const NAMES: &[(&str, &str)] = &[
         "partition",
         "isolated leader or member, halves, a bridge, cut between members only or from clients only",
     ),
-    (
-        "isolate-leader",
-        "the leader cut off from members and clients for 4-6 s",
-    ),
-    (
-        "cut-follower",
-        "a follower cut off from members and clients for 30 s",
-    ),
-    (
-        "left-behind",
-        "a follower killed or cut off for 4 s while the log is purged past it",
-    ),
+    ("isolate-leader", "the leader cut off from members and clients for 4-6 s"),
+    ("cut-follower", "a follower cut off from members and clients for 30 s"),
+    ("left-behind", "a follower killed or cut off for 4 s while the log is purged past it"),
     ("one-way", "a member that hears nothing, or is not heard"),
-    (
-        "flapping",
-        "a member's network that goes and comes every 100-500 ms",
-    ),
+    ("flapping", "a member's network that goes and comes every 100-500 ms"),
     ("loss", "5-30 % of a member's packets lost"),
     ("reset", "all TCP connections of a member reset"),
     ("bandwidth", "10-500 kB/s out of a member"),
     ("latency", "20-400 ms with jitter on everything a member sends"),
     ("transfer", "the leader asked to hand over, every 0.3-2 s"),
     ("compact", "a compaction every 200 ms"),
-    (
-        "damage",
-        "a flipped bit or a cut tail in a stopped member's files",
-    ),
+    ("damage", "a flipped bit or a cut tail in a stopped member's files"),
     ("disk-full", "a member's disk full for 1-5 s"),
-    (
-        "clock",
-        "a member's wall clock jumps by up to an hour, or strobes by 5 s",
-    ),
+    ("clock", "a member's wall clock jumps by up to an hour, or strobes by 5 s"),
 ];
 
 /// Families that `mixed` draws from. Damage is left out: a lost disk and a fault elsewhere may lose a
@@ -118,13 +80,7 @@ pub const MIXABLE: &[&str] = &[
 ];
 
 /// The plans that `--plan figures` cycles through: each measures one recovery time.
-const FIGURES: &[&str] = &[
-    "kill-leader",
-    "isolate-leader",
-    "pause-leader",
-    "kill-all",
-    "cut-follower",
-];
+const FIGURES: &[&str] = &["kill-leader", "isolate-leader", "pause-leader", "kill-all", "cut-follower"];
 
 /// One fault of a track.
 #[derive(Clone, Debug, PartialEq)]
@@ -204,10 +160,8 @@ impl Plan {
         let clients = rng.random_range(8..=16);
         // A track has four or five faults, so that the next seed goes on about where this one ends.
         let first = (seed % 1_000) as usize * 4;
-        let tracks = families
-            .into_iter()
-            .map(|family| track(family, first, faults_ms, members, &mut rng))
-            .collect();
+        let tracks =
+            families.into_iter().map(|family| track(family, first, faults_ms, members, &mut rng)).collect();
         Ok(Plan {
             name: name.to_owned(),
             seed,
@@ -253,17 +207,12 @@ impl Plan {
     #[must_use]
     pub fn spares(&self) -> usize {
         let steps = self.tracks.iter().flat_map(|track| &track.steps);
-        steps
-            .filter(|step| matches!(step.fault, Fault::Change(Change::Join(..))))
-            .count()
+        steps.filter(|step| matches!(step.fault, Fault::Change(Change::Join(..)))).count()
     }
 
     /// Whether any fault of the plan satisfies `wanted`.
     pub fn any(&self, wanted: impl Fn(&Fault) -> bool) -> bool {
-        self.tracks
-            .iter()
-            .flat_map(|track| &track.steps)
-            .any(|step| wanted(&step.fault))
+        self.tracks.iter().flat_map(|track| &track.steps).any(|step| wanted(&step.fault))
     }
 }
 
@@ -284,11 +233,7 @@ impl fmt::Display for Plan {
         for track in &self.tracks {
             writeln!(f, "  {}", track.family)?;
             for step in &track.steps {
-                writeln!(
-                    f,
-                    "    after {:>5} ms for {:>5} ms: {}",
-                    step.rest_ms, step.lasts_ms, step.fault
-                )?;
+                writeln!(f, "    after {:>5} ms for {:>5} ms: {}", step.rest_ms, step.lasts_ms, step.fault)?;
             }
         }
         Ok(())
@@ -306,11 +251,7 @@ fn families(name: &str, rng: &mut StdRng) -> Result<Vec<&'static str>> {
         Some((known, _)) => Ok(vec![known]),
         None => bail!(
             "no plan {name:?}; there are: mixed, {}, membership",
-            NAMES
-                .iter()
-                .map(|(known, _)| *known)
-                .collect::<Vec<_>>()
-                .join(", ")
+            NAMES.iter().map(|(known, _)| *known).collect::<Vec<_>>().join(", ")
         ),
     }
 }
@@ -341,26 +282,13 @@ fn step(family: &str, turn: usize, faults_ms: u64, members: usize, rng: &mut Std
     let shift = rng.random_range(0..members);
     let (rest, lasts, fault) = match family {
         "kill" => {
-            let targets = [
-                Target::Leader,
-                one,
-                Target::Minority(shift),
-                Target::Majority(shift),
-                Target::All,
-            ];
+            let targets =
+                [Target::Leader, one, Target::Minority(shift), Target::Majority(shift), Target::All];
             let target = targets[turn % targets.len()];
             let lasts = [0, rng.random_range(0..2_000), rng.random_range(0..10_000)];
-            (
-                500..3_000,
-                *lasts.choose(rng).expect("not empty"),
-                Fault::Kill(target),
-            )
+            (500..3_000, *lasts.choose(rng).expect("not empty"), Fault::Kill(target))
         }
-        "kill-leader" => (
-            3_000..4_000,
-            rng.random_range(2_000..4_000),
-            Fault::Kill(Target::Leader),
-        ),
+        "kill-leader" => (3_000..4_000, rng.random_range(2_000..4_000), Fault::Kill(Target::Leader)),
         "kill-all" => (3_000..5_000, 0, Fault::Kill(Target::All)),
         "pause" => {
             let target = *[Target::Leader, one, Target::All].choose(rng).expect("not empty");
@@ -371,11 +299,7 @@ fn step(family: &str, turn: usize, faults_ms: u64, members: usize, rng: &mut Std
             };
             (500..3_000, lasts, Fault::Pause(target))
         }
-        "pause-leader" => (
-            2_000..4_000,
-            rng.random_range(4_000..6_000),
-            Fault::Pause(Target::Leader),
-        ),
+        "pause-leader" => (2_000..4_000, rng.random_range(4_000..6_000), Fault::Pause(Target::Leader)),
         "partition" => {
             let shapes = [
                 Shape::Isolate(leader_or_one),
@@ -393,11 +317,9 @@ fn step(family: &str, turn: usize, faults_ms: u64, members: usize, rng: &mut Std
             };
             (500..1_500, lasts, Fault::Cut(shape))
         }
-        "isolate-leader" => (
-            3_000..4_000,
-            rng.random_range(4_000..6_000),
-            Fault::Cut(Shape::Isolate(Target::Leader)),
-        ),
+        "isolate-leader" => {
+            (3_000..4_000, rng.random_range(4_000..6_000), Fault::Cut(Shape::Isolate(Target::Leader)))
+        }
         "cut-follower" => (1_000..2_000, 30_000, Fault::Cut(Shape::Isolate(Target::Follower))),
         "left-behind" => {
             let fault = if rng.random_bool(0.5) {
@@ -408,50 +330,22 @@ fn step(family: &str, turn: usize, faults_ms: u64, members: usize, rng: &mut Std
             (300..600, rng.random_range(3_500..4_400), fault)
         }
         "one-way" => {
-            let shape = if rng.random_bool(0.5) {
-                Shape::Deaf(leader_or_one)
-            } else {
-                Shape::Mute(leader_or_one)
-            };
+            let shape =
+                if rng.random_bool(0.5) { Shape::Deaf(leader_or_one) } else { Shape::Mute(leader_or_one) };
             (500..3_000, rng.random_range(1_000..6_000), Fault::Cut(shape))
         }
         "flapping" => {
             let period_ms = rng.random_range(100..=500);
-            (
-                500..2_000,
-                rng.random_range(2_000..8_000),
-                Fault::Flap {
-                    target: leader_or_one,
-                    period_ms,
-                },
-            )
+            (500..2_000, rng.random_range(2_000..8_000), Fault::Flap { target: leader_or_one, period_ms })
         }
         "loss" => {
             let percent = rng.random_range(5..=30);
-            (
-                500..2_000,
-                rng.random_range(2_000..10_000),
-                Fault::Lose {
-                    target: leader_or_one,
-                    percent,
-                },
-            )
+            (500..2_000, rng.random_range(2_000..10_000), Fault::Lose { target: leader_or_one, percent })
         }
-        "reset" => (
-            500..3_000,
-            rng.random_range(200..2_000),
-            Fault::Reset(leader_or_one),
-        ),
+        "reset" => (500..3_000, rng.random_range(200..2_000), Fault::Reset(leader_or_one)),
         "bandwidth" => {
             let kilobytes = *[10, 30, 100, 500].choose(rng).expect("not empty");
-            (
-                500..2_000,
-                rng.random_range(2_000..8_000),
-                Fault::Throttle {
-                    target: leader_or_one,
-                    kilobytes,
-                },
-            )
+            (500..2_000, rng.random_range(2_000..8_000), Fault::Throttle { target: leader_or_one, kilobytes })
         }
         "latency" => {
             let least_ms = rng.random_range(20..200);
@@ -459,11 +353,7 @@ fn step(family: &str, turn: usize, faults_ms: u64, members: usize, rng: &mut Std
             (
                 500..2_000,
                 rng.random_range(2_000..8_000),
-                Fault::Delay {
-                    target: leader_or_one,
-                    least_ms,
-                    most_ms,
-                },
+                Fault::Delay { target: leader_or_one, least_ms, most_ms },
             )
         }
         "transfer" => (300..2_000, 0, Fault::Transfer(one)),
@@ -476,31 +366,15 @@ fn step(family: &str, turn: usize, faults_ms: u64, members: usize, rng: &mut Std
             };
             (1_000..3_000, rng.random_range(500..3_000), fault)
         }
-        "disk-full" => (
-            1_000..3_000,
-            rng.random_range(1_000..5_000),
-            Fault::FillDisk(leader_or_one),
-        ),
+        "disk-full" => (1_000..3_000, rng.random_range(1_000..5_000), Fault::FillDisk(leader_or_one)),
         "clock" => {
             let strobe = rng.random_bool(0.3);
-            let by_s = if strobe {
-                5
-            } else {
-                rng.random_range(-3_600..=3_600)
-            };
-            (
-                500..2_000,
-                rng.random_range(1_000..6_000),
-                Fault::Clock { by_s, strobe },
-            )
+            let by_s = if strobe { 5 } else { rng.random_range(-3_600..=3_600) };
+            (500..2_000, rng.random_range(1_000..6_000), Fault::Clock { by_s, strobe })
         }
         other => unreachable!("{other} is not in the list of plans"),
     };
-    Step {
-        rest_ms: rng.random_range(rest),
-        fault,
-        lasts_ms: lasts,
-    }
+    Step { rest_ms: rng.random_range(rest), fault, lasts_ms: lasts }
 }
 
 #[cfg(test)]
@@ -520,9 +394,8 @@ mod tests {
 
     #[test]
     fn seeds_differ() {
-        let plans: std::collections::HashSet<String> = (0..100)
-            .map(|seed| Plan::new("mixed", seed, 5).expect("the plan exists").to_string())
-            .collect();
+        let plans: std::collections::HashSet<String> =
+            (0..100).map(|seed| Plan::new("mixed", seed, 5).expect("the plan exists").to_string()).collect();
         assert_eq!(plans.len(), 100);
     }
 
@@ -567,10 +440,7 @@ mod tests {
                     *times.entry(step.fault.kind()).or_default() += 1;
                 }
             }
-            assert!(
-                times.len() >= 5 && times.values().all(|times| *times >= 3),
-                "{times:?}"
-            );
+            assert!(times.len() >= 5 && times.values().all(|times| *times >= 3), "{times:?}");
         }
     }
 
@@ -594,10 +464,7 @@ mod tests {
         assert_eq!(said("kill", 2), [("kill".to_owned(), 7), ("kill".to_owned(), 8)]);
         assert_eq!(said("gate", GATE.len() + 1)[GATE.len()].0, GATE[0]);
         let every = said("every", NAMES.len() + 1);
-        assert_eq!(
-            (every[0].0.as_str(), every[NAMES.len()].0.as_str()),
-            ("calm", "mixed")
-        );
+        assert_eq!((every[0].0.as_str(), every[NAMES.len()].0.as_str()), ("calm", "mixed"));
     }
 
     #[test]
@@ -610,21 +477,14 @@ mod tests {
 
     #[test]
     fn a_plan_says_what_it_does() {
-        let plan = Plan::new("kill-leader", 7, 3)
-            .expect("the plan exists")
-            .to_string();
+        let plan = Plan::new("kill-leader", 7, 3).expect("the plan exists").to_string();
         assert!(plan.starts_with("plan kill-leader seed 7: 3 members"), "{plan}");
         assert!(plan.contains("kill -9 of the leader"), "{plan}");
     }
 
     #[test]
     fn an_unknown_name_is_refused_with_the_known_ones() {
-        let error = Plan::new("nonsense", 1, 3)
-            .expect_err("there is none")
-            .to_string();
-        assert!(
-            error.contains("mixed, calm, kill") && error.contains("clock"),
-            "{error}"
-        );
+        let error = Plan::new("nonsense", 1, 3).expect_err("there is none").to_string();
+        assert!(error.contains("mixed, calm, kill") && error.contains("clock"), "{error}");
     }
 }

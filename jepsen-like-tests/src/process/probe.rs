@@ -46,13 +46,7 @@ pub async fn run(
             // A connection of its own: what became of earlier ones is no concern of this one.
             let member = turn as usize / 2 % endpoints.len();
             let number = first + turn % CLIENTS;
-            let client = Client::new(
-                number,
-                seed,
-                Arc::clone(&recorder),
-                endpoints.clone(),
-                Some(member),
-            );
+            let client = Client::new(number, seed, Arc::clone(&recorder), endpoints.clone(), Some(member));
             under_way.spawn(probe(client, u64::from(turn), puts));
         }
         while under_way.try_join_next().is_some() {}

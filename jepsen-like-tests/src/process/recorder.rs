@@ -86,23 +86,14 @@ impl Recorder {
     pub fn push(&self, record: Record) {
         let mut inner = self.lock();
         // A full disk under the driver must not look like a fault of the cluster.
-        inner
-            .writer
-            .write(&record)
-            .expect("the driver's own disk takes the history");
+        inner.writer.write(&record).expect("the driver's own disk takes the history");
         inner.history.push(record);
     }
 
     /// A call that is about to be sent. Returns its id.
     pub fn call(&self, client: u32, member: usize, request: Request) -> u64 {
         let id = self.number();
-        self.push(Record::Call(Call {
-            at: self.now(),
-            id,
-            client,
-            member: Some(index(member)),
-            request,
-        }));
+        self.push(Record::Call(Call { at: self.now(), id, client, member: Some(index(member)), request }));
         id
     }
 
@@ -122,20 +113,12 @@ impl Recorder {
 
     /// A phase begins.
     pub fn phase(&self, phase: Phase) {
-        self.push(Record::Mark {
-            at: self.now(),
-            phase,
-        });
+        self.push(Record::Mark { at: self.now(), phase });
     }
 
     /// A member's process has started or ended.
     pub fn process(&self, member: usize, id: u64, up: bool) {
-        self.push(Record::Process(Process {
-            at: self.now(),
-            member: index(member),
-            id,
-            up,
-        }));
+        self.push(Record::Process(Process { at: self.now(), member: index(member), id, up }));
     }
 
     /// Text for readers.

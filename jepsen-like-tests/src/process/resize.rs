@@ -28,11 +28,7 @@ pub fn plan(seed: u64) -> Plan {
         Fault::Change(Change::RemoveLeader),
         Fault::Change(Change::Join(5, Upset::None)),
     ];
-    let steps = faults.map(|fault| Step {
-        rest_ms: 500,
-        fault,
-        lasts_ms: 0,
-    });
+    let steps = faults.map(|fault| Step { rest_ms: 500, fault, lasts_ms: 0 });
     Plan {
         name: NAME.to_owned(),
         seed,
@@ -43,9 +39,6 @@ pub fn plan(seed: u64) -> Plan {
         snapshot_count: if seed.is_multiple_of(2) { 100 } else { 100_000 },
         clients: 8,
         short: false,
-        tracks: vec![Track {
-            family: NAME,
-            steps: steps.into(),
-        }],
+        tracks: vec![Track { family: NAME, steps: steps.into() }],
     }
 }

@@ -25,9 +25,7 @@ impl Server {
     ///
     /// If it cannot be run or does not say.
     pub fn of(binary: &Path) -> Result<Server> {
-        let binary = binary
-            .canonicalize()
-            .with_context(|| format!("no server at {}", binary.display()))?;
+        let binary = binary.canonicalize().with_context(|| format!("no server at {}", binary.display()))?;
         let said = output(Command::new(&binary).arg("--version"))?;
         // The release of etcd, then the commit, by which Kelson tells itself from etcd.
         let version = said.lines().take(2).collect::<Vec<_>>().join(", ");
@@ -95,22 +93,14 @@ mod tests {
     use super::*;
 
     fn flags(version: &str) -> String {
-        let server = Server {
-            binary: PathBuf::from("server"),
-            version: version.to_owned(),
-        };
-        server
-            .flags(&Plan::new("kill", 1, 3).expect("the plan exists"))
-            .join(" ")
+        let server = Server { binary: PathBuf::from("server"), version: version.to_owned() };
+        server.flags(&Plan::new("kill", 1, 3).expect("the plan exists")).join(" ")
     }
 
     #[test]
     fn etcd_is_spared_what_it_does_not_promise() {
         let stands = |version: &str, name| {
-            let server = Server {
-                binary: PathBuf::new(),
-                version: version.to_owned(),
-            };
+            let server = Server { binary: PathBuf::new(), version: version.to_owned() };
             server.stands(&Plan::new(name, 1, 3).expect("the plan exists"))
         };
         assert!(stands("etcd Version: 3.7.1, Git SHA: kelson-0.1.0", "damage"));
@@ -121,22 +111,11 @@ mod tests {
     #[test]
     fn only_etcd_may_end_leases_early_and_only_after_a_pause() {
         let fails = |version: &str, name, reason| {
-            let server = Server {
-                binary: PathBuf::new(),
-                version: version.to_owned(),
-            };
+            let server = Server { binary: PathBuf::new(), version: version.to_owned() };
             server.is_known_to_fail(&Plan::new(name, 1, 3).expect("the plan exists"), reason)
         };
-        assert!(fails(
-            "etcd Version: 3.7.1",
-            "pause-leader",
-            "lease: FAIL\nlease 5 ended early"
-        ));
-        assert!(!fails(
-            "etcd Version: 3.7.1",
-            "kill",
-            "lease: FAIL\nlease 5 ended early"
-        ));
+        assert!(fails("etcd Version: 3.7.1", "pause-leader", "lease: FAIL\nlease 5 ended early"));
+        assert!(!fails("etcd Version: 3.7.1", "kill", "lease: FAIL\nlease 5 ended early"));
         assert!(!fails("etcd Version: 3.7.1", "pause-leader", "order: FAIL"));
         assert!(!fails("Git SHA: kelson-0.1.0", "pause-leader", "lease: FAIL"));
     }

@@ -90,13 +90,7 @@ fn mark(socket: &tokio::net::TcpSocket) -> Result<()> {
     let size = libc::socklen_t::try_from(size_of_val(&mark))?;
     // SAFETY: `mark` lives through the call and has the size given.
     let done = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_MARK,
-            (&raw const mark).cast(),
-            size,
-        )
+        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_MARK, (&raw const mark).cast(), size)
     };
     if done != 0 {
         return Err(std::io::Error::last_os_error()).context("cannot mark a socket");

@@ -46,10 +46,7 @@ async fn summary(cluster: &Cluster, member: usize) -> Result<MemberSummary, toni
     let status = admin.status().await?;
     let header = status.header.unwrap_or_default();
     let hash = admin.hash_kv(0).await?;
-    let leases = admin.leases().await?.into_iter().map(|id| LeaseInfo {
-        id,
-        ..LeaseInfo::default()
-    });
+    let leases = admin.leases().await?.into_iter().map(|id| LeaseInfo { id, ..LeaseInfo::default() });
     let members = admin.members().await?.into_iter().map(member_info);
     let alarms = admin.alarms().await?.into_iter().map(alarm_info);
     Ok(MemberSummary {
@@ -80,8 +77,5 @@ fn member_info(member: pb::Member) -> MemberInfo {
 
 fn alarm_info(alarm: pb::AlarmMember) -> AlarmInfo {
     let kind = pb::AlarmType::try_from(alarm.alarm);
-    AlarmInfo {
-        member_id: alarm.member_id,
-        alarm: kind.map_or("?", |kind| kind.as_str_name()).to_owned(),
-    }
+    AlarmInfo { member_id: alarm.member_id, alarm: kind.map_or("?", |kind| kind.as_str_name()).to_owned() }
 }

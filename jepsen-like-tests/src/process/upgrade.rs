@@ -17,11 +17,7 @@ const MEMBERS: usize = 3;
 /// of them are stopped gracefully.
 #[must_use]
 pub fn plan(seed: u64) -> Plan {
-    let step = |fault, lasts_ms| Step {
-        rest_ms: 1_500,
-        fault,
-        lasts_ms,
-    };
+    let step = |fault, lasts_ms| Step { rest_ms: 1_500, fault, lasts_ms };
     let first = (seed % 6) as usize;
     let swaps = |turns: std::ops::Range<usize>| {
         turns.flat_map(move |turn| {
@@ -55,10 +51,7 @@ pub fn plan(seed: u64) -> Plan {
         snapshot_count: 100,
         clients: 8,
         short: false,
-        tracks: vec![Track {
-            family: "upgrade",
-            steps,
-        }],
+        tracks: vec![Track { family: "upgrade", steps }],
     }
 }
 
@@ -73,10 +66,7 @@ mod tests {
             let mut counts = Vec::new();
             for step in &plan(seed).tracks[0].steps {
                 match step.fault {
-                    Fault::Swap {
-                        target: Target::One(member),
-                        ..
-                    } => {
+                    Fault::Swap { target: Target::One(member), .. } => {
                         is_upgraded[member] ^= true;
                         counts.push(is_upgraded.iter().filter(|is| **is).count());
                     }

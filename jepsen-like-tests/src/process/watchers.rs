@@ -179,32 +179,17 @@ impl Watcher {
             return false;
         };
         let stream = self.recorder.number();
-        let log = Log {
-            recorder: Arc::clone(&self.recorder),
-            client: self.client,
-            member,
-            stream,
-        };
+        let log = Log { recorder: Arc::clone(&self.recorder), client: self.client, member, stream };
         log.push(StreamEvent::Open);
         let ending = match self.watch(channel, &log, progress).await {
-            Ok(text) => Ending {
-                code: 0,
-                text: text.to_owned(),
-            },
+            Ok(text) => Ending { code: 0, text: text.to_owned() },
             Err(status) => Ending {
                 // A broken connection has no status of its own: tonic makes one up and keeps the cause.
-                code: if std::error::Error::source(&status).is_some() {
-                    -1
-                } else {
-                    status.code() as i32
-                },
+                code: if std::error::Error::source(&status).is_some() { -1 } else { status.code() as i32 },
                 text: status.message().to_owned(),
             },
         };
-        log.push(StreamEvent::Closed {
-            code: ending.code,
-            text: ending.text,
-        });
+        log.push(StreamEvent::Closed { code: ending.code, text: ending.text });
         true
     }
 
@@ -218,19 +203,10 @@ impl Watcher {
         let (requests, outgoing) = mpsc::unbounded_channel();
         let outgoing = tokio_stream::wrappers::UnboundedReceiverStream::new(outgoing);
         progress.request.start_revision = progress.next;
-        log.push(StreamEvent::Create {
-            watcher: progress.watcher,
-            request: progress.request.clone(),
-        });
+        log.push(StreamEvent::Create { watcher: progress.watcher, request: progress.request.clone() });
         let create = RequestUnion::CreateRequest((&progress.request).into());
         // The receiver lives until the end of the call.
-        let send = |union| {
-            requests
-                .send(pb::WatchRequest {
-                    request_union: Some(union),
-                })
-                .is_ok()
-        };
+        let send = |union| requests.send(pb::WatchRequest { request_union: Some(union) }).is_ok();
         send(create);
         let mut replies = tokio::time::timeout(SILENCE_MAX, client.watch(outgoing))
             .await
@@ -246,9 +222,7 @@ impl Watcher {
             if progress.until.is_some_and(|until| Instant::now() >= until) {
                 if let Some(id) = self.cancels() {
                     log.push(StreamEvent::Cancel { watch_id: id });
-                    send(RequestUnion::CancelRequest(pb::WatchCancelRequest {
-                        watch_id: id,
-                    }));
+                    send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id }));
                     self.drain(&mut replies, log).await;
                 }
                 return Ok("enough");
@@ -372,12 +346,7 @@ pub async fn watch_all(
         Arc::clone(&stop),
     );
     let seen = Arc::clone(&watcher.seen);
-    let log = Log {
-        recorder: Arc::clone(recorder),
-        client,
-        member,
-        stream: recorder.number(),
-    };
+    let log = Log { recorder: Arc::clone(recorder), client, member, stream: recorder.number() };
     let mut watcher = watcher;
     let mut progress = watcher.begin();
     progress.next = from;
@@ -397,12 +366,7 @@ pub async fn watch_all(
     };
     log.push(StreamEvent::Closed {
         code: 0,
-        text: if done {
-            "everything seen"
-        } else {
-            "not everything seen"
-        }
-        .to_owned(),
+        text: if done { "everything seen" } else { "not everything seen" }.to_owned(),
     });
     done
 }

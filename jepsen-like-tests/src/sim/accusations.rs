@@ -20,9 +20,7 @@ pub(super) struct Accusations {
 impl Accusations {
     /// Starts to count.
     pub(super) fn new() -> Self {
-        Self {
-            earlier: coverage::hits_on_this_thread(POINT),
-        }
+        Self { earlier: coverage::hits_on_this_thread(POINT) }
     }
 
     /// Records a violation if a member was accused although none has lost data.

@@ -48,9 +48,7 @@ impl Service<http::Request<tonic::body::Body>> for Connection {
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
         if self.is_go_client {
             for (name, value) in [("user-agent", "grpc-go/1.82.1"), ("client-api-version", "3.7")] {
-                request
-                    .headers_mut()
-                    .insert(name, http::HeaderValue::from_static(value));
+                request.headers_mut().insert(name, http::HeaderValue::from_static(value));
             }
         }
         match &self.link {
@@ -93,33 +91,27 @@ async fn answer_once(connection: &Connection, request: &Request) -> Outcome {
         Request::Range(range) => outcome(kv().range(pb::RangeRequest::from(range)).await, |reply| {
             convert::range(reply).map(Response::Range)
         }),
-        Request::Put(put) => outcome(kv().put(pb::PutRequest::from(put)).await, |reply| {
-            convert::put(reply).map(Response::Put)
-        }),
+        Request::Put(put) => {
+            outcome(kv().put(pb::PutRequest::from(put)).await, |reply| convert::put(reply).map(Response::Put))
+        }
         Request::DeleteRange(delete) => {
             let reply = kv().delete_range(pb::DeleteRangeRequest::from(delete)).await;
-            outcome(reply, |reply| {
-                convert::delete_range(reply).map(Response::DeleteRange)
-            })
+            outcome(reply, |reply| convert::delete_range(reply).map(Response::DeleteRange))
         }
-        Request::Txn(txn) => outcome(kv().txn(pb::TxnRequest::from(txn)).await, |reply| {
-            convert::txn(reply).map(Response::Txn)
-        }),
+        Request::Txn(txn) => {
+            outcome(kv().txn(pb::TxnRequest::from(txn)).await, |reply| convert::txn(reply).map(Response::Txn))
+        }
         Request::Compact(compact) => {
             let reply = kv().compact(pb::CompactionRequest::from(compact)).await;
             outcome(reply, |reply| Ok(Response::Compact(convert::compact(reply))))
         }
         Request::LeaseGrant(grant) => {
             let reply = lease().lease_grant(pb::LeaseGrantRequest::from(grant)).await;
-            outcome(reply, |reply| {
-                Ok(Response::LeaseGrant(convert::lease_grant(reply)))
-            })
+            outcome(reply, |reply| Ok(Response::LeaseGrant(convert::lease_grant(reply))))
         }
         Request::LeaseRevoke(id) => {
             let reply = lease().lease_revoke(pb::LeaseRevokeRequest::from(id)).await;
-            outcome(reply, |reply| {
-                Ok(Response::LeaseRevoke(convert::lease_revoke(reply)))
-            })
+            outcome(reply, |reply| Ok(Response::LeaseRevoke(convert::lease_revoke(reply))))
         }
         Request::LeaseKeepAlive(id) => {
             let requests = futures::stream::iter([pb::LeaseKeepAliveRequest::from(id)]);
@@ -129,12 +121,8 @@ async fn answer_once(connection: &Connection, request: &Request) -> Outcome {
             }
         }
         Request::LeaseTimeToLive(id) => {
-            let reply = lease()
-                .lease_time_to_live(pb::LeaseTimeToLiveRequest::from(id))
-                .await;
-            outcome(reply, |reply| {
-                Ok(Response::LeaseTimeToLive(convert::lease_time_to_live(reply)))
-            })
+            let reply = lease().lease_time_to_live(pb::LeaseTimeToLiveRequest::from(id)).await;
+            outcome(reply, |reply| Ok(Response::LeaseTimeToLive(convert::lease_time_to_live(reply))))
         }
         Request::Admin(_) => unknown("clients of the simulation administer nothing"),
     }
@@ -158,8 +146,5 @@ fn outcome<T>(
 
 /// The outcome when nobody knows.
 pub fn unknown(text: &str) -> Outcome {
-    Outcome::Unknown {
-        code: -1,
-        text: text.to_owned(),
-    }
+    Outcome::Unknown { code: -1, text: text.to_owned() }
 }

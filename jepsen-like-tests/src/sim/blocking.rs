@@ -83,12 +83,7 @@ pub fn await_fsync() -> io::Result<()> {
 impl Scheduler {
     /// Creates a scheduler that follows `stalls`. Without a fault, a blocking call takes up to `usual_call`.
     pub fn new(stalls: watch::Receiver<Stalls>, usual_call: Duration, random: Random) -> Self {
-        Self {
-            stalls,
-            usual_call,
-            random: Mutex::new(random),
-            database: tokio::sync::Mutex::new(()),
-        }
+        Self { stalls, usual_call, random: Mutex::new(random), database: tokio::sync::Mutex::new(()) }
     }
 
     /// Waits for the `duration` that the present stalls give, or until they change.
@@ -102,20 +97,12 @@ impl Scheduler {
 
     async fn step(&self, is_wal: bool, work: Work) {
         let fsync = |stalls: Stalls| {
-            if is_wal {
-                stalls.wal_fsync
-            } else {
-                stalls.database_fsync
-            }
+            if is_wal { stalls.wal_fsync } else { stalls.database_fsync }
         };
         if fsync(*self.stalls.borrow()).is_zero() {
             return work();
         }
-        let _database = if is_wal {
-            None
-        } else {
-            Some(self.database.lock().await)
-        };
+        let _database = if is_wal { None } else { Some(self.database.lock().await) };
         let mut helper = Helper::start(work);
         while helper.run_to_fsync() {
             self.stall(fsync).await;
@@ -134,8 +121,7 @@ impl Scheduler {
         work();
         drop(database);
         if let OnFsync::Count(fsyncs) = ON_FSYNC.replace(OnFsync::Nothing) {
-            self.stall(|stalls| HUNG.min(stalls.database_fsync * fsyncs))
-                .await;
+            self.stall(|stalls| HUNG.min(stalls.database_fsync * fsyncs)).await;
         }
         self.stall(half).await;
     }
@@ -173,11 +159,7 @@ impl Helper {
             }
         };
         let thread = std::thread::Builder::new().spawn(step);
-        Self {
-            resume: Some(resume),
-            suspended,
-            thread: Some(thread.expect("a thread can be started")),
-        }
+        Self { resume: Some(resume), suspended, thread: Some(thread.expect("a thread can be started")) }
     }
 
     /// Runs the step until its next fsync. Returns false if it has ended instead.
@@ -209,11 +191,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn scheduler(wal_fsync: Duration, database_fsync: Duration) -> (watch::Sender<Stalls>, Scheduler) {
-        let (stalls, receiver) = watch::channel(Stalls {
-            wal_fsync,
-            database_fsync,
-            call: Duration::ZERO,
-        });
+        let (stalls, receiver) = watch::channel(Stalls { wal_fsync, database_fsync, call: Duration::ZERO });
         (stalls, Scheduler::new(receiver, Duration::ZERO, Random::new(1)))
     }
 

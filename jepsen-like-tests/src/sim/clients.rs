@@ -131,11 +131,7 @@ impl Client {
     }
 
     fn put(&mut self) -> Put {
-        let lease = if self.plan.leases && self.random.chance(1, 6) {
-            self.lease()
-        } else {
-            0
-        };
+        let lease = if self.plan.leases && self.random.chance(1, 6) { self.lease() } else { 0 };
         Put {
             key: self.key(),
             value: self.value(),
@@ -158,11 +154,7 @@ impl Client {
     }
 
     fn range(&mut self) -> Range {
-        let mut range = Range {
-            key: self.key(),
-            serializable: self.random.chance(1, 4),
-            ..Range::default()
-        };
+        let mut range = Range { key: self.key(), serializable: self.random.chance(1, 4), ..Range::default() };
         if self.random.chance(1, 4) {
             (range.key, range.range_end) = ("k".into(), "l".into());
             range.limit = self.random.below(4) as i64;
@@ -197,10 +189,7 @@ impl Client {
                 value: cycle::encode(&elements),
                 ..Put::default()
             })],
-            failure: vec![TxnOp::Range(Range {
-                key,
-                ..Range::default()
-            })],
+            failure: vec![TxnOp::Range(Range { key, ..Range::default() })],
         }
     }
 
@@ -233,36 +222,17 @@ impl Client {
             Some((key, revision)) if self.random.chance(3, 4) => (key, CompareTarget::Mod(revision)),
             _ => (self.key(), CompareTarget::Create(0)),
         };
-        let compare = Compare {
-            key: key.clone(),
-            result: CompareResult::Equal,
-            target,
-            ..Compare::default()
-        };
-        let read = Range {
-            key: key.clone(),
-            ..Range::default()
-        };
-        let write = Put {
-            key: key.clone(),
-            value: self.value(),
-            ..Put::default()
-        };
+        let compare =
+            Compare { key: key.clone(), result: CompareResult::Equal, target, ..Compare::default() };
+        let read = Range { key: key.clone(), ..Range::default() };
+        let write = Put { key: key.clone(), value: self.value(), ..Put::default() };
         let mut success = vec![TxnOp::Put(write)];
         let other = self.key();
         if other != key && self.random.chance(1, 3) {
             let value = self.value();
-            success.push(TxnOp::Put(Put {
-                key: other,
-                value,
-                ..Put::default()
-            }));
+            success.push(TxnOp::Put(Put { key: other, value, ..Put::default() }));
         }
-        Txn {
-            compare: vec![compare],
-            success,
-            failure: vec![TxnOp::Range(read)],
-        }
+        Txn { compare: vec![compare], success, failure: vec![TxnOp::Range(read)] }
     }
 
     /// Never past what has been collected: the checks need all events.
@@ -303,9 +273,8 @@ pub async fn ask(cluster: &Cluster, client: u32, member: u64, request: Request) 
 pub async fn ask_like_go(cluster: &Cluster, client: u32, first: u64, request: Request) -> Option<Outcome> {
     let (attempts, pause) = GO_ATTEMPTS;
     let members = cluster.members();
-    let turns = std::iter::once(first)
-        .chain(members.clone().filter(|member| *member > first))
-        .chain(members.cycle());
+    let turns =
+        std::iter::once(first).chain(members.clone().filter(|member| *member > first)).chain(members.cycle());
     let mut outcome = None;
     for member in turns.take(attempts) {
         // The client skips an endpoint whose connection is broken.
@@ -345,9 +314,7 @@ async fn attempt(
         Outcome::Unknown { code, text } if text == NO_CONNECTION => Outcome::Failed { code, text },
         other => other,
     });
-    let recorded = outcome
-        .clone()
-        .unwrap_or_else(|| api::unknown("the member ended"));
+    let recorded = outcome.clone().unwrap_or_else(|| api::unknown("the member ended"));
     recorder.returned(id, recorded);
     outcome
 }

@@ -166,11 +166,7 @@ impl Cluster {
         let slots = (1..=plan.members + plan.replicas + JOINERS_MAX).map(|id| {
             Mutex::new(Slot {
                 id,
-                tenure: if id <= plan.members {
-                    Tenure::Member
-                } else {
-                    Tenure::Absent
-                },
+                tenure: if id <= plan.members { Tenure::Member } else { Tenure::Absent },
                 has_moved: false,
                 is_forced: false,
                 recovery_revision: RecoveryRevision::default(),
@@ -390,11 +386,7 @@ impl Cluster {
     }
 
     fn life(&self, slot: &Slot) -> Arc<SimProcess> {
-        let seed = chance(
-            self.inner.plan.seed,
-            &format!("life {} of {}", slot.lives, slot.id),
-        )
-        .number();
+        let seed = chance(self.inner.plan.seed, &format!("life {} of {}", slot.lives, slot.id)).number();
         let random = Mutex::new(Random::new(seed ^ 1));
         let (least, usual) = (self.inner.plan.disk_latency_min, self.inner.plan.disk_latency);
         let slow_until = slot.slow_until.clone();
@@ -432,9 +424,7 @@ impl Cluster {
         let (excused, power_is_off) = {
             let slot = self.slot(member).lock();
             let present = slot.present.as_ref();
-            present.map_or((true, true), |present| {
-                (present.excused, present.disk.power_is_off())
-            })
+            present.map_or((true, true), |present| (present.excused, present.disk.power_is_off()))
         };
         if power_is_off {
             // The task that handles power cuts will end this process and restart the member.
@@ -452,9 +442,9 @@ impl Cluster {
         let is_removed = matches!(fault, Fault::Removed);
         let has_left = is_removed && self.tenure(member) == Tenure::Leaving;
         if !has_left && (is_removed || !excused && !is_refusal) {
-            self.inner.invariants.violated(format!(
-                "member {member} died of a fault that nobody planned: {fault}"
-            ));
+            self.inner
+                .invariants
+                .violated(format!("member {member} died of a fault that nobody planned: {fault}"));
         }
         // Use a separate task, because ending the process cancels this one.
         let this = self.clone();
@@ -478,11 +468,7 @@ impl Cluster {
         let limits = Limits {
             max_request_bytes: config.max_request_bytes,
             max_txn_ops: 128,
-            quota_backend_bytes: self
-                .inner
-                .spaces
-                .get()
-                .map_or(0, |spaces| spaces.setup.quota_bytes),
+            quota_backend_bytes: self.inner.spaces.get().map_or(0, |spaces| spaces.setup.quota_bytes),
             warning_unary_request_duration: config.warning_apply_duration,
         };
         let seed = self.inner.random.lock().number();
@@ -557,9 +543,7 @@ impl Cluster {
         };
         let inner = &self.inner;
         inner.deaths.fetch_add(1, Ordering::Relaxed);
-        inner
-            .trace
-            .event("end", &[member, u64::from(death == Death::PowerCut)]);
+        inner.trace.event("end", &[member, u64::from(death == Death::PowerCut)]);
         let seed = match death {
             Death::Kill => None,
             Death::PowerCut => Some(inner.random.lock().number()),
@@ -653,8 +637,7 @@ impl Cluster {
 
     /// Returns a member that believes that it is the leader.
     pub(super) fn leader(&self) -> Option<u64> {
-        self.members()
-            .find(|member| self.node(*member).is_some_and(|node| node.status().is_leader()))
+        self.members().find(|member| self.node(*member).is_some_and(|node| node.status().is_leader()))
     }
 
     /// Runs `fault` until it completes or [`Self::heal`] is called, so that a fault of several steps ends
@@ -676,8 +659,7 @@ impl Cluster {
     /// Sets the delays of the member's blocking work, which outlast a restart.
     pub(super) fn set_stalls(&self, member: u64, stalls: Stalls) {
         let slot = self.slot(member).lock();
-        slot.stalls
-            .send_if_modified(|present| std::mem::replace(present, stalls) != stalls);
+        slot.stalls.send_if_modified(|present| std::mem::replace(present, stalls) != stalls);
     }
 
     /// Returns the delays of the member's blocking work.
@@ -764,21 +746,14 @@ impl Cluster {
         let plan = &self.inner.plan;
         let has_moved = self.slot(member).lock().has_moved;
         let election_timeout = plan.election_timeout_of(member);
-        let bootstrap = (1..=plan.members).map(|id| BootstrapMember {
-            id,
-            peer_urls: vec![url_of(id)],
-        });
+        let bootstrap = (1..=plan.members).map(|id| BootstrapMember { id, peer_urls: vec![url_of(id)] });
         NodeConfig {
             id: member,
             cluster_id: CLUSTER_ID,
             data_dir: PathBuf::from(format!("/member{member}")),
             wal_dir: None,
             bootstrap: bootstrap.collect(),
-            listen_peer: vec![if has_moved {
-                moved_url_of(member)
-            } else {
-                url_of(member)
-            }],
+            listen_peer: vec![if has_moved { moved_url_of(member) } else { url_of(member) }],
             heartbeat: election_timeout / 10,
             election_timeout,
             snapshot_count: plan.snapshot_count,
@@ -796,13 +771,7 @@ async fn publish(node: Node) {
     loop {
         let (id, client_urls) = (node.id(), Vec::new());
         let name = format!("m{id}");
-        let outcome = node
-            .propose(Command::PublishMember {
-                id,
-                name,
-                client_urls,
-            })
-            .await;
+        let outcome = node.propose(Command::PublishMember { id, name, client_urls }).await;
         if outcome.is_ok_and(|outcome| outcome.result.is_ok()) {
             return;
         }

@@ -224,8 +224,7 @@ impl DiskFile for MemberFile {
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let crc = u64::from(crc32fast::hash(data));
-        self.disk
-            .change("write", &[self.path, offset, data.len() as u64, crc])?;
+        self.disk.change("write", &[self.path, offset, data.len() as u64, crc])?;
         self.file.write_all_at(data, offset)
     }
 

@@ -53,11 +53,7 @@ pub(super) async fn disturb(cluster: &Cluster, leader: u64, random: &mut Random)
             break;
         };
         // The messages of that moment are then in flight, or have just arrived.
-        sleep(millis(
-            random,
-            cluster.inner.plan.round_trip().as_millis() as u64 + 10,
-        ))
-        .await;
+        sleep(millis(random, cluster.inner.plan.round_trip().as_millis() as u64 + 10)).await;
         match random.below(3) {
             0 => cluster.stop(victim),
             1 => cluster.end(victim, Death::Kill),

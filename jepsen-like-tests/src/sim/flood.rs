@@ -81,11 +81,7 @@ async fn connect(cluster: &Cluster, member: u64, user: &'static str) -> KvClient
 }
 
 fn put(key: &'static str, value: Bytes) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value,
-        ..Default::default()
-    }
+    pb::PutRequest { key: key.into(), value, ..Default::default() }
 }
 
 async fn simulate(seed: u64, report: &mut Report) -> Result<(), String> {
@@ -110,17 +106,11 @@ async fn simulate(seed: u64, report: &mut Report) -> Result<(), String> {
     for _ in 0..=random.below(4) {
         connections.push(connect(&cluster, flooded_member, "greedy").await);
     }
-    let value: Bytes = (0..VALUE_BYTES / 8)
-        .flat_map(|_| random.number().to_le_bytes())
-        .collect();
+    let value: Bytes = (0..VALUE_BYTES / 8).flat_map(|_| random.number().to_le_bytes()).collect();
     for (number, connection) in connections.iter().cycle().take(FLOOD_WRITES).enumerate() {
         let (mut greedy, value, flooded) = (connection.clone(), value.clone(), flooded.clone());
         let is_impatient = seed % 4 >= 2 && number > 0;
-        let patience = Duration::from_millis(if is_impatient {
-            1 + random.below(200)
-        } else {
-            60_000
-        });
+        let patience = Duration::from_millis(if is_impatient { 1 + random.below(200) } else { 60_000 });
         flood.spawn(async move {
             loop {
                 match timeout(patience, greedy.put(put("flood", value.clone()))).await {
@@ -138,19 +128,13 @@ async fn simulate(seed: u64, report: &mut Report) -> Result<(), String> {
     for _ in 0..LIGHT_WRITES {
         sleep(Duration::from_millis(1 + random.below(50))).await;
         let nodes = cluster.members().filter_map(|member| cluster.node(member));
-        let before = nodes
-            .map(|node| node.reader().revision())
-            .max()
-            .unwrap_or(0)
-            .cast_signed();
+        let before = nodes.map(|node| node.reader().revision()).max().unwrap_or(0).cast_signed();
         let written = light.put(put("light", Bytes::new())).await;
         let written = written.map_err(|status| format!("a light write failed: {status}"))?;
         let overtaking = written.into_inner().header.unwrap_or_default().revision - before - 1;
         report.overtaking = report.overtaking.max(overtaking);
         if overtaking > OVERTAKING_MAX {
-            return Err(format!(
-                "{overtaking} writes of the flood went ahead of a light one"
-            ));
+            return Err(format!("{overtaking} writes of the flood went ahead of a light one"));
         }
     }
     report.flooded = flooded.load(Ordering::Relaxed);

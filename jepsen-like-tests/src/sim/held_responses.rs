@@ -47,11 +47,7 @@ pub async fn hold(cluster: &Cluster, random: &mut Random) {
 
 async fn successor(cluster: &Cluster, followers: &[u64]) -> u64 {
     loop {
-        let leads = |member: &&u64| {
-            cluster
-                .node(**member)
-                .is_some_and(|node| node.status().is_leader())
-        };
+        let leads = |member: &&u64| cluster.node(**member).is_some_and(|node| node.status().is_leader());
         if let Some(leader) = followers.iter().find(leads) {
             return *leader;
         }
@@ -60,10 +56,7 @@ async fn successor(cluster: &Cluster, followers: &[u64]) -> u64 {
 }
 
 async fn read_and_release(cluster: &Cluster, leader: u64, followers: &[u64], random: &mut Random) {
-    let range = Request::Range(Range {
-        key: KEY.into(),
-        ..Range::default()
-    });
+    let range = Request::Range(Range { key: KEY.into(), ..Range::default() });
     let read = ask(cluster, new_client(cluster), leader, range);
     let release = async {
         sleep(Duration::from_millis(random.below(300))).await;
@@ -78,11 +71,7 @@ async fn read_and_release(cluster: &Cluster, leader: u64, followers: &[u64], ran
 
 async fn put(cluster: &Cluster, member: u64) {
     let client = new_client(cluster);
-    let put = Put {
-        key: KEY.into(),
-        value: format!("c{client}").into(),
-        ..Put::default()
-    };
+    let put = Put { key: KEY.into(), value: format!("c{client}").into(), ..Put::default() };
     ask(cluster, client, member, Request::Put(put)).await;
 }
 

@@ -102,16 +102,11 @@ async fn term_above(cluster: &Cluster, allowed: u64, duration: Duration) -> Opti
 
 /// Returns the number of terms after `term` that a transfer to a preferred member has begun.
 fn transfers_for_priority(cluster: &Cluster, term: u64) -> u64 {
-    let elections = cluster
-        .members()
-        .filter_map(|member| cluster.node(member))
-        .flat_map(|node| node.elections());
+    let elections =
+        cluster.members().filter_map(|member| cluster.node(member)).flat_map(|node| node.elections());
     let transfers =
         elections.filter(|election| election.term > term && election.reason == ElectionReason::Priority);
-    transfers
-        .map(|election| election.term)
-        .collect::<BTreeSet<_>>()
-        .len() as u64
+    transfers.map(|election| election.term).collect::<BTreeSet<_>>().len() as u64
 }
 
 fn end(cluster: &Cluster, member: u64, random: &mut Random) {
@@ -133,11 +128,7 @@ fn slow_hold(cluster: &Cluster, fsync: Duration) -> Duration {
 /// Slows the WAL, and often the database, of all `members` or of a subset that is not empty.
 fn slow_subset(cluster: &Cluster, members: &[u64], fsync: Duration, random: &mut Random) {
     let all = (1 << members.len()) - 1;
-    let subset = if random.chance(1, 3) {
-        all
-    } else {
-        1 + random.below(all)
-    };
+    let subset = if random.chance(1, 3) { all } else { 1 + random.below(all) };
     for (place, member) in members.iter().enumerate() {
         if subset & (1 << place) != 0 {
             let stalls = Stalls {
@@ -190,14 +181,8 @@ async fn slow_quorum(cluster: &Cluster, leader: u64, random: &mut Random) {
 
 async fn slow_all(cluster: &Cluster, random: &mut Random) {
     let (fsync, before, began) = (slow_fsync(random), term(cluster), Instant::now());
-    let stalls = Stalls {
-        wal_fsync: fsync,
-        database_fsync: fsync,
-        call: Duration::ZERO,
-    };
-    cluster
-        .members()
-        .for_each(|member| cluster.set_stalls(member, stalls));
+    let stalls = Stalls { wal_fsync: fsync, database_fsync: fsync, call: Duration::ZERO };
+    cluster.members().for_each(|member| cluster.set_stalls(member, stalls));
     record_condition(cluster);
     if let Some(term) = term_above(cluster, before, slow_hold(cluster, fsync)).await {
         cluster.inner.invariants.violated(format!(
@@ -232,10 +217,7 @@ async fn fail_dials(cluster: &Cluster, leader: u64, random: &mut Random) {
 async fn block_listener(cluster: &Cluster, leader: u64, random: &mut Random) {
     let stuck = followers(cluster, leader, random)[0];
     for dialer in cluster.members().filter(|member| *member != stuck) {
-        cluster
-            .inner
-            .network
-            .block_new_dials(dialer, stuck, DialBlock::Drop);
+        cluster.inner.network.block_new_dials(dialer, stuck, DialBlock::Drop);
     }
     change_leader(cluster, leader, stuck, random).await;
 }
@@ -305,9 +287,7 @@ async fn kill_leader(cluster: &Cluster, leader: u64) {
     let (outage, bound) = (killed.elapsed(), failover_bound(plan));
     let mut wrong = Vec::new();
     if outage > bound || !has_written {
-        wrong.push(format!(
-            "no write succeeded for {outage:?}, and the bound is {bound:?}"
-        ));
+        wrong.push(format!("no write succeeded for {outage:?}, and the bound is {bound:?}"));
     }
     let mut extra_term = term_above(cluster, before + 1, SETTLE).await;
     if extra_term.is_none() && wrong.is_empty() {
@@ -343,11 +323,7 @@ pub(super) async fn first_write(cluster: &Cluster) {
 async fn put(cluster: &Cluster, member: u64) -> Option<Outcome> {
     let number = cluster.inner.recorder.number();
     let key = format!("failover/{number}");
-    let put = Put {
-        key: key.clone().into(),
-        value: key.into(),
-        ..Put::default()
-    };
+    let put = Put { key: key.clone().into(), value: key.into(), ..Put::default() };
     ask(cluster, number as u32, member, Request::Put(put)).await
 }
 

@@ -39,10 +39,7 @@ struct Shared {
 impl Invariants {
     /// Nothing has happened yet.
     pub fn new(trace: Trace) -> Self {
-        Self {
-            shared: Arc::default(),
-            trace,
-        }
+        Self { shared: Arc::default(), trace }
     }
 
     /// Notes what must not be. The first one counts.
@@ -95,11 +92,7 @@ impl Invariants {
 
     /// Who hears what `member` applies during one life.
     pub fn observer(&self, member: u64) -> Arc<dyn Observer> {
-        Arc::new(Witness {
-            invariants: self.clone(),
-            member,
-            last: Mutex::new(None),
-        })
+        Arc::new(Witness { invariants: self.clone(), member, last: Mutex::new(None) })
     }
 }
 
@@ -112,9 +105,7 @@ struct Witness {
 impl Observer for Witness {
     fn applied(&self, at: LogPosition, rolling_hash: u64) {
         let invariants = &self.invariants;
-        invariants
-            .trace
-            .event("apply", &[self.member, at.term, at.index, rolling_hash]);
+        invariants.trace.event("apply", &[self.member, at.term, at.index, rolling_hash]);
         let mut wrong = String::new();
         let last = self.last.lock().replace(at.index);
         if last.is_some_and(|last| at.index <= last) {
@@ -158,10 +149,7 @@ impl Marks {
         ];
         for (name, before, now) in pairs {
             if now < before {
-                invariants.violated(format!(
-                    "member {}: {name} went from {before} to {now}",
-                    status.id
-                ));
+                invariants.violated(format!("member {}: {name} went from {before} to {now}", status.id));
             }
         }
         if status.applied > status.committed {

@@ -33,9 +33,5 @@ pub fn judge(history: &History, plan: &Plan) -> (Result<(), String>, Tally) {
 
 /// Turns any verdict but a pass into an error that names `checker`.
 pub fn accept(checker: &str, verdict: &Verdict) -> Result<(), String> {
-    if verdict.is_pass() {
-        Ok(())
-    } else {
-        Err(format!("{checker}: {verdict}"))
-    }
+    if verdict.is_pass() { Ok(()) } else { Err(format!("{checker}: {verdict}")) }
 }

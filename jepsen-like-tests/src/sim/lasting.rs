@@ -30,12 +30,7 @@ const PAUSE_MILLIS: std::ops::Range<u64> = 2_000..5_000;
 /// Runs the plan's lasting faults until it is dropped.
 pub async fn run(cluster: Cluster, counts: Counts) {
     let (plan, recorder) = (&cluster.inner.plan, &cluster.inner.recorder);
-    let kinds: Vec<FaultKind> = plan
-        .faults
-        .iter()
-        .copied()
-        .filter(|kind| kind.is_lasting())
-        .collect();
+    let kinds: Vec<FaultKind> = plan.faults.iter().copied().filter(|kind| kind.is_lasting()).collect();
     let random = &mut chance(plan.seed, "lasting nemesis");
     // The last member starts in a task of its own.
     sleep(plan.late_start + Duration::from_millis(1)).await;
@@ -67,10 +62,7 @@ pub async fn run(cluster: Cluster, counts: Counts) {
 }
 
 pub(super) async fn sleep_within(random: &mut Random, millis: std::ops::Range<u64>) {
-    sleep(Duration::from_millis(
-        millis.start + random.below(millis.end - millis.start),
-    ))
-    .await;
+    sleep(Duration::from_millis(millis.start + random.below(millis.end - millis.start))).await;
 }
 
 async fn begin(cluster: &Cluster, kind: FaultKind, random: &mut Random) {
@@ -86,11 +78,7 @@ async fn begin(cluster: &Cluster, kind: FaultKind, random: &mut Random) {
             }
         }
         FaultKind::BlockedDialing => {
-            let block = if random.chance(1, 2) {
-                DialBlock::Reject
-            } else {
-                DialBlock::Drop
-            };
+            let block = if random.chance(1, 2) { DialBlock::Reject } else { DialBlock::Drop };
             let blocks_all = random.chance(2, 3);
             for dialer in cluster.members().filter(|member| *member != victim) {
                 if blocks_all || random.chance(2, 3) {
@@ -99,10 +87,7 @@ async fn begin(cluster: &Cluster, kind: FaultKind, random: &mut Random) {
             }
         }
         FaultKind::SlowBlocking => {
-            let stalls = Stalls {
-                call: any_millis(random, [300, 3000, 30_000]),
-                ..Stalls::default()
-            };
+            let stalls = Stalls { call: any_millis(random, [300, 3000, 30_000]), ..Stalls::default() };
             let slows_all = random.chance(1, 2);
             for member in cluster.members().filter(|member| slows_all || *member == victim) {
                 cluster.set_stalls(member, stalls);
@@ -116,11 +101,7 @@ async fn begin(cluster: &Cluster, kind: FaultKind, random: &mut Random) {
 fn stall_disk(cluster: &Cluster, member: u64, fsync: Duration, random: &mut Random) {
     let none = Duration::ZERO;
     let (wal_fsync, database_fsync) = [(fsync, none), (none, fsync), (fsync, fsync)][random.place(3)];
-    let stalls = Stalls {
-        wal_fsync,
-        database_fsync,
-        call: none,
-    };
+    let stalls = Stalls { wal_fsync, database_fsync, call: none };
     cluster.set_stalls(member, stalls);
 }
 
@@ -153,32 +134,17 @@ fn partition(cluster: &Cluster, victim: u64, random: &mut Random) -> BTreeSet<(u
 
 /// Returns every ordered pair of two members.
 pub(super) fn pairs(cluster: &Cluster) -> impl Iterator<Item = (u64, u64)> {
-    let all = cluster
-        .members()
-        .flat_map(|from| cluster.members().map(move |to| (from, to)));
+    let all = cluster.members().flat_map(|from| cluster.members().map(move |to| (from, to)));
     all.filter(|(from, to)| from != to)
 }
 
 async fn restart(cluster: &Cluster, random: &mut Random) {
     sleep(millis(random, 8000)).await;
     let member = cluster.any_member(random);
-    cluster.end(
-        member,
-        if random.chance(1, 2) {
-            Death::Kill
-        } else {
-            Death::PowerCut
-        },
-    );
+    cluster.end(member, if random.chance(1, 2) { Death::Kill } else { Death::PowerCut });
     // A member serves only once it has replayed its log, so a slow apply would be a member that is down.
     let call = Duration::ZERO;
-    cluster.set_stalls(
-        member,
-        Stalls {
-            call,
-            ..cluster.stalls(member)
-        },
-    );
+    cluster.set_stalls(member, Stalls { call, ..cluster.stalls(member) });
     record_condition(cluster);
     sleep(millis(random, 3000)).await;
     cluster.start(member);
@@ -194,10 +160,7 @@ async fn lose_member_change(cluster: &Cluster, random: &mut Random) {
     // A learner, so that the quorum stays the same if the entry survives.
     let id = *cluster.joiner_ids().start();
     let peer_urls = vec![url_of(id)];
-    let add = async |node: Node| {
-        node.change_members(MemberChange::AddLearner { id, peer_urls })
-            .await
-    };
+    let add = async |node: Node| node.change_members(MemberChange::AddLearner { id, peer_urls }).await;
     tokio::select! {
         biased;
         () = change_appended(&node) => {}
@@ -224,13 +187,8 @@ async fn lose_member_change(cluster: &Cluster, random: &mut Random) {
 /// Records what is wrong with the cluster from now on.
 pub(super) fn record_condition(cluster: &Cluster) {
     let network = &cluster.inner.network;
-    let members = |has: &dyn Fn(u64) -> bool| {
-        cluster
-            .members()
-            .filter(|id| has(*id))
-            .map(|id| id as u32)
-            .collect()
-    };
+    let members =
+        |has: &dyn Fn(u64) -> bool| cluster.members().filter(|id| has(*id)).map(|id| id as u32).collect();
     let links = |has: &dyn Fn(u64, u64) -> bool| {
         let pairs = pairs(cluster).filter(|(from, to)| has(*from, *to));
         pairs.map(|(from, to)| (from as u32, to as u32)).collect()
@@ -245,9 +203,7 @@ pub(super) fn record_condition(cluster: &Cluster) {
     cluster.inner.recorder.condition(Condition {
         down: members(&|member| !cluster.is_alive(member) || cluster.is_stopped(member)),
         bad_disks: members(&|member| !fsync(member).is_zero() && !is_slow(member)),
-        slow_disks: slow_disks
-            .map(|member| (member as u32, fsync(member).as_nanos() as u64))
-            .collect(),
+        slow_disks: slow_disks.map(|member| (member as u32, fsync(member).as_nanos() as u64)).collect(),
         busy: members(&|member| !cluster.stalls(member).call.is_zero()),
         cut: links(&|from, to| network.is_cut(from, to)),
         undialable: links(&|from, to| !network.can_be_connected(from, to)),

@@ -35,11 +35,7 @@ pub async fn revert(cluster: &Cluster, member: u64, random: &mut Random) {
 async fn replace(cluster: &Cluster, member: u64, disk: FaultyDisk, life: u64, random: &mut Random) {
     let mut others: Vec<u64> = cluster.voters().filter(|other| *other != member).collect();
     let network = &cluster.inner.network;
-    let can_tell = || {
-        others
-            .iter()
-            .all(|other| network.served_life(*other, member) > life)
-    };
+    let can_tell = || others.iter().all(|other| network.served_life(*other, member) > life);
     if others.is_empty() || !wait_until(can_tell).await {
         return;
     }
@@ -48,11 +44,8 @@ async fn replace(cluster: &Cluster, member: u64, disk: FaultyDisk, life: u64, ra
     let first = random.place(others.len());
     others.rotate_left(first);
     let is_worst_case = random.chance(2, 3);
-    let (lagging, complete) = if is_worst_case {
-        others.split_at(others.len() / 2)
-    } else {
-        (&[][..], &[][..])
-    };
+    let (lagging, complete) =
+        if is_worst_case { others.split_at(others.len() / 2) } else { (&[][..], &[][..]) };
     kill(cluster, lagging);
     sleep(Duration::from_millis(random.below(4000))).await;
     // A replica that cannot tell would record the replacement as the member, and then refuse the member's own
@@ -83,9 +76,7 @@ async fn replace(cluster: &Cluster, member: u64, disk: FaultyDisk, life: u64, ra
 }
 
 fn kill(cluster: &Cluster, members: &[u64]) {
-    members
-        .iter()
-        .for_each(|member| cluster.end(*member, Death::Kill));
+    members.iter().for_each(|member| cluster.end(*member, Death::Kill));
 }
 
 /// Requires that a member whose disk is still replaced stops now that the cluster is healed, and gives its

@@ -150,9 +150,7 @@ fn runtime(seed: u64) -> Runtime {
     Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
-        .rng_seed(RngSeed::from_bytes(
-            &chance(seed, "runtime").number().to_le_bytes(),
-        ))
+        .rng_seed(RngSeed::from_bytes(&chance(seed, "runtime").number().to_le_bytes()))
         .build()
         .expect("a runtime without input and output needs nothing")
 }
@@ -181,13 +179,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
     let invariants = Invariants::new(trace.clone());
     let recorder = Recorder::new(trace.clone());
     let network = SimNetwork::new(chance(plan.seed, "network").number(), plan.links, trace.clone());
-    let cluster = Cluster::new(
-        plan.clone(),
-        network,
-        invariants.clone(),
-        recorder.clone(),
-        trace.clone(),
-    );
+    let cluster = Cluster::new(plan.clone(), network, invariants.clone(), recorder.clone(), trace.clone());
     let (counts, accusations) = (nemesis::Counts::default(), Accusations::new());
     for member in 1..plan.members {
         cluster.start(member);
@@ -278,9 +270,7 @@ async fn simulate(plan: Plan, print: bool) -> Report {
         coverage.snapshot_installs = invariants.snapshot_installs();
         if changes.made > 0 {
             coverage.membership_changes = changes.made;
-            coverage
-                .faults
-                .insert(FaultKind::MemberChange.to_string(), changes.made);
+            coverage.faults.insert(FaultKind::MemberChange.to_string(), changes.made);
         }
     }
     let faults = counts.lock().clone();
@@ -340,10 +330,7 @@ fn agreement(cluster: &Cluster, state: &mut String) -> Option<Result<(), String>
         let _ = write!(state, "{status:?}; ");
         let reader = node.reader();
         let holds = (
-            reader
-                .hash_kv(0)
-                .map(|hash| format!("{hash:?}"))
-                .map_err(|error| error.to_string()),
+            reader.hash_kv(0).map(|hash| format!("{hash:?}")).map_err(|error| error.to_string()),
             reader.rolling_hash(),
             reader.compacted(),
             reader.leases(),
@@ -389,11 +376,7 @@ fn agreement(cluster: &Cluster, state: &mut String) -> Option<Result<(), String>
 async fn last_reads(cluster: &Cluster, deadline: Instant) -> Result<(), String> {
     cluster.inner.recorder.mark(Phase::Final);
     for member in cluster.members() {
-        let all = Range {
-            key: Blob::from(vec![0]),
-            range_end: Blob::from(vec![0]),
-            ..Range::default()
-        };
+        let all = Range { key: Blob::from(vec![0]), range_end: Blob::from(vec![0]), ..Range::default() };
         loop {
             let read = clients::ask(cluster, LAST_CLIENT, member, Request::Range(all.clone()));
             match tokio::time::timeout_at(deadline, read).await {
@@ -412,8 +395,5 @@ async fn last_reads(cluster: &Cluster, deadline: Instant) -> Result<(), String> 
             _ => tokio::time::sleep(AGREEMENT_EVERY).await,
         }
     };
-    cluster
-        .inner
-        .recorder
-        .final_history(LAST_CLIENT, last, node.reader())
+    cluster.inner.recorder.final_history(LAST_CLIENT, last, node.reader())
 }

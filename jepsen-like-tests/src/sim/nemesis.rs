@@ -92,9 +92,7 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
         }
         FaultKind::SilentConnections => {
             let other = cluster.any_member(random);
-            cluster
-                .until_healed(async { cluster.inner.network.silence(member, other) })
-                .await;
+            cluster.until_healed(async { cluster.inner.network.silence(member, other) }).await;
         }
         FaultKind::SlowDisk => {
             let period = millis(random, LINK_MILLIS);
@@ -102,25 +100,13 @@ async fn fault(cluster: &Cluster, kind: FaultKind, mut random: Random) {
             tokio::time::sleep(period).await;
         }
         FaultKind::DiskError => {
-            let error = if random.chance(1, 2) {
-                DiskError::Broken
-            } else {
-                DiskError::Full
-            };
+            let error = if random.chance(1, 2) { DiskError::Broken } else { DiskError::Full };
             cluster.fail_disk(member, 1 + random.below(CALLS), error);
         }
         FaultKind::Transfer => transfer(cluster, member).await,
         FaultKind::Restart => restart(cluster, member, random).await,
-        FaultKind::WipeDisk => {
-            cluster
-                .until_healed(lost_disk::wipe(cluster, member, random))
-                .await
-        }
-        FaultKind::RevertDisk => {
-            cluster
-                .until_healed(lost_disk::revert(cluster, member, random))
-                .await
-        }
+        FaultKind::WipeDisk => cluster.until_healed(lost_disk::wipe(cluster, member, random)).await,
+        FaultKind::RevertDisk => cluster.until_healed(lost_disk::revert(cluster, member, random)).await,
         FaultKind::HeldResponses => cluster.until_healed(held_responses::hold(cluster, random)).await,
         FaultKind::MemberChange | FaultKind::PermissionChange => {
             unreachable!("tasks of their own make these")
@@ -188,16 +174,8 @@ async fn partition(cluster: &Cluster, random: &mut Random) {
 
 async fn slow_link(cluster: &Cluster, kind: FaultKind, from: u64, random: &mut Random) {
     let to = cluster.any_member(random);
-    let loss = if kind == FaultKind::Loss {
-        random.below(300)
-    } else {
-        0
-    };
-    let quality = LinkQuality {
-        delay: millis(random, 500),
-        jitter: millis(random, 500),
-        loss,
-    };
+    let loss = if kind == FaultKind::Loss { random.below(300) } else { 0 };
+    let quality = LinkQuality { delay: millis(random, 500), jitter: millis(random, 500), loss };
     let network = &cluster.inner.network;
     network.set_quality(from, to, Some(quality));
     tokio::time::sleep(millis(random, LINK_MILLIS)).await;
@@ -210,13 +188,7 @@ async fn limit_links(cluster: &Cluster, kind: FaultKind, member: u64, random: &m
     let network = &cluster.inner.network;
     let is_outbound = random.chance(1, 2);
     let others = cluster.members().filter(|other| *other != member);
-    let links = others.map(|other| {
-        if is_outbound {
-            (member, other)
-        } else {
-            (other, member)
-        }
-    });
+    let links = others.map(|other| if is_outbound { (member, other) } else { (other, member) });
     let links: Vec<(u64, u64)> = links.collect();
     let (bytes_per_second, segment_bytes) = (4096 << random.below(6), 300 << random.below(4));
     for (from, to) in &links {

@@ -138,10 +138,7 @@ impl Pipe {
         let (from, to) = (self.from.member, self.to.member);
         let arrow = if is_held { "-x" } else { "->" };
         let line = |message| format!("      {from} {arrow} {to}  {message}\n");
-        kelson_raft::testing::describe_frames(data)
-            .into_iter()
-            .map(line)
-            .collect()
+        kelson_raft::testing::describe_frames(data).into_iter().map(line).collect()
     }
 }
 
@@ -287,11 +284,7 @@ impl SimNetwork {
     pub(super) fn block_dialing(&self, dialer: u64, listener: u64, block: DialBlock) {
         self.net.lock().dial_blocks.insert((dialer, listener), block);
         self.for_each_pipe_between(dialer, listener, |pipe| {
-            let opened_by = if pipe.carries_responses {
-                pipe.to
-            } else {
-                pipe.from
-            };
+            let opened_by = if pipe.carries_responses { pipe.to } else { pipe.from };
             match block {
                 _ if opened_by.member != dialer => {}
                 DialBlock::Reject => pipe.break_now(),
@@ -358,12 +351,7 @@ impl SimNetwork {
 
     /// Returns the newest life of `client` whose requests `server` has responded to, or 0 if there is none.
     pub(super) fn served_life(&self, server: u64, client: u64) -> u64 {
-        self.net
-            .lock()
-            .served
-            .get(&(server, client))
-            .copied()
-            .unwrap_or(0)
+        self.net.lock().served.get(&(server, client)).copied().unwrap_or(0)
     }
 
     pub(super) fn is_cut(&self, from: u64, to: u64) -> bool {
@@ -406,10 +394,7 @@ impl SimNetwork {
             pipe.last_arrival = Some(begins + Duration::from_secs_f64(bytes as f64 / *bandwidth as f64));
         }
         let held = net.cut.contains_key(&(from, to))
-            || net
-                .size_limits
-                .get(&(from, to))
-                .is_some_and(|limit| bytes > *limit)
+            || net.size_limits.get(&(from, to)).is_some_and(|limit| bytes > *limit)
             || pipe.segments.back().is_some_and(|(arrival, _)| arrival.is_none());
         if held {
             pipe.held_since.get_or_insert_with(Instant::now);
@@ -425,8 +410,7 @@ impl SimNetwork {
             Segment::Data(data) => (data.len() as u64, u64::from(crc32fast::hash(data))),
             Segment::End => (0, 1),
         };
-        self.trace
-            .event("send", &[pipe.connection, from, to, length, crc]);
+        self.trace.event("send", &[pipe.connection, from, to, length, crc]);
         if let Segment::Data(data) = &segment {
             self.trace.tell(|| pipe.narrate(data, held));
         }
@@ -448,9 +432,7 @@ impl SimNetwork {
     /// Whether that life of the member is the present one.
     pub(super) fn lives(&self, end: End) -> bool {
         let net = self.net.lock();
-        net.hosts
-            .get(&end.member)
-            .is_some_and(|host| host.life == end.life)
+        net.hosts.get(&end.member).is_some_and(|host| host.life == end.life)
     }
 
     /// Whether the member's machine answers to packets.

@@ -52,10 +52,7 @@ impl Operator {
         let members: BTreeSet<u64> = cluster.voters().collect();
         Self {
             random: chance(cluster.inner.plan.seed, "operator"),
-            changes: Changes {
-                made: 0,
-                sizes: vec![members.len()],
-            },
+            changes: Changes { made: 0, sizes: vec![members.len()] },
             members,
             moved: BTreeSet::new(),
             unused_ids: cluster.joiner_ids(),
@@ -106,16 +103,8 @@ impl Operator {
         let (cluster, random) = (&self.cluster, &mut self.random);
         sleep(millis(random, 2000)).await;
         for node in cluster.members().filter_map(|member| cluster.node(member)) {
-            if node
-                .reader()
-                .members()
-                .iter()
-                .any(|member| member.id == id && !member.is_learner)
-            {
-                cluster
-                    .inner
-                    .invariants
-                    .violated(format!("member {id} is a voter before it has ever run"));
+            if node.reader().members().iter().any(|member| member.id == id && !member.is_learner) {
+                cluster.inner.invariants.violated(format!("member {id} is a voter before it has ever run"));
             }
         }
         self.members.insert(id);
@@ -127,14 +116,7 @@ impl Operator {
                     cluster.cut_power_in_call(id, 1 + random.below(60));
                 }
                 sleep(millis(random, 600)).await;
-                cluster.end(
-                    id,
-                    if random.chance(1, 2) {
-                        Death::Kill
-                    } else {
-                        Death::PowerCut
-                    },
-                );
+                cluster.end(id, if random.chance(1, 2) { Death::Kill } else { Death::PowerCut });
                 sleep(millis(random, 1000)).await;
                 cluster.start(id);
             }
@@ -143,10 +125,7 @@ impl Operator {
     }
 
     async fn shrink(&mut self) {
-        let leader = self
-            .cluster
-            .leader()
-            .filter(|leader| self.members.contains(leader));
+        let leader = self.cluster.leader().filter(|leader| self.members.contains(leader));
         let id = match leader {
             Some(leader) if self.random.chance(1, 2) => leader,
             _ => self.any_member(),
@@ -170,10 +149,7 @@ impl Operator {
     async fn replace(&mut self) {
         // With a joining voter among them, the others might be no quorum.
         self.settle().await;
-        let (old, id) = (
-            self.any_member(),
-            self.unused_ids.next().expect("checked by the caller"),
-        );
+        let (old, id) = (self.any_member(), self.unused_ids.next().expect("checked by the caller"));
         self.cluster.set_tenure(old, Tenure::Absent);
         self.members.remove(&old);
         let peer_urls = vec![url_of(id)];
@@ -184,11 +160,9 @@ impl Operator {
     /// Logs what the previous release logs for a downgrade to level 1, 2 or 3. The members raise the level
     /// again by themselves.
     async fn lower_level(&mut self) {
-        let (marker, level) = [
-            ("3.6.0", FeatureLevel::One),
-            ("3.7.2", FeatureLevel::Two),
-            ("3.7.3", FeatureLevel::Three),
-        ][self.random.below(3) as usize];
+        let (marker, level) =
+            [("3.6.0", FeatureLevel::One), ("3.7.2", FeatureLevel::Two), ("3.7.3", FeatureLevel::Three)]
+                [self.random.below(3) as usize];
         let (member, version) = (self.any_member(), marker.to_owned());
         let propose = async move |node: Node| {
             node.propose(Command::ClusterVersion { version }).await?;
@@ -205,19 +179,14 @@ impl Operator {
         loop {
             let (cluster, member) = (self.cluster.clone(), self.any_member());
             let asked = change.clone();
-            let attempt = on_member(&cluster, member, async |node: Node| {
-                node.change_members(asked).await
-            });
+            let attempt = on_member(&cluster, member, async |node: Node| node.change_members(asked).await);
             let disturbance = async {
                 if std::mem::take(&mut is_first) {
                     cluster.until_healed(depose(&cluster, &mut self.random)).await;
                 }
             };
             let (outcome, ()) = tokio::join!(biased; attempt, disturbance);
-            cluster
-                .inner
-                .trace
-                .note(|| format!("member {member}: {outcome:?}"));
+            cluster.inner.trace.note(|| format!("member {member}: {outcome:?}"));
             match (outcome, &change) {
                 (Some(Ok(_)), _) => break,
                 // An earlier attempt, whose outcome was unknown, has made it.
@@ -236,10 +205,9 @@ impl Operator {
                     | None,
                     _,
                 ) => {}
-                (Some(Err(error)), _) => cluster
-                    .inner
-                    .invariants
-                    .violated(format!("{change:?} failed: {error}")),
+                (Some(Err(error)), _) => {
+                    cluster.inner.invariants.violated(format!("{change:?} failed: {error}"))
+                }
             }
             sleep(4 * POLL_EVERY).await;
         }
@@ -251,18 +219,11 @@ impl Operator {
     async fn settle(&self) {
         let has_settled = |node: Node| {
             let members = node.reader().members();
-            let serving = members
-                .iter()
-                .filter(|member| !member.is_learner && !member.name.is_empty());
+            let serving = members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
             members.len() == self.members.len() + self.cluster.inner.plan.replicas as usize
                 && serving.map(|member| &member.id).eq(&self.members)
         };
-        while !self
-            .members
-            .iter()
-            .filter_map(|id| self.cluster.node(*id))
-            .any(has_settled)
-        {
+        while !self.members.iter().filter_map(|id| self.cluster.node(*id)).any(has_settled) {
             sleep(POLL_EVERY).await;
         }
     }
@@ -293,11 +254,7 @@ impl Operator {
 
     fn any_member(&mut self) -> u64 {
         let position = self.random.place(self.members.len());
-        *self
-            .members
-            .iter()
-            .nth(position)
-            .expect("the position is below the length")
+        *self.members.iter().nth(position).expect("the position is below the length")
     }
 }
 
@@ -334,14 +291,7 @@ async fn depose(cluster: &Cluster, random: &mut Random) {
         }
         2 => {
             sleep(during_the_change).await;
-            cluster.end(
-                leader,
-                if random.chance(1, 2) {
-                    Death::Kill
-                } else {
-                    Death::PowerCut
-                },
-            );
+            cluster.end(leader, if random.chance(1, 2) { Death::Kill } else { Death::PowerCut });
             sleep(millis(random, 3000)).await;
             cluster.start(leader);
         }

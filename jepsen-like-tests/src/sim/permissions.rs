@@ -39,11 +39,7 @@ pub(super) struct Administrator {
 impl Administrator {
     /// Creates the administrator of `cluster`.
     pub fn new(cluster: Cluster) -> Self {
-        Self {
-            random: chance(cluster.inner.plan.seed, "administrator"),
-            cluster,
-            is_in_doubt: false,
-        }
+        Self { random: chance(cluster.inner.plan.seed, "administrator"), cluster, is_in_doubt: false }
     }
 
     /// Runs until it is dropped. `counts` receives the number of changes.
@@ -57,10 +53,7 @@ impl Administrator {
                 key: key.clone(),
                 ..Default::default()
             };
-            let grant = pb::AuthRoleGrantPermissionRequest {
-                name: TENANT.into(),
-                perm: Some(permission),
-            };
+            let grant = pb::AuthRoleGrantPermissionRequest { name: TENANT.into(), perm: Some(permission) };
             self.is_in_doubt = false;
             self.change(grant, |_, connection, request| async move {
                 AuthClient::new(connection).role_grant_permission(request).await
@@ -93,10 +86,7 @@ impl Administrator {
         .await;
         let users = [ROOT, TENANT].into_iter().flat_map(|name| {
             let (user, role) = (name.to_owned(), name.to_owned());
-            let add = AuthChange::UserAdd {
-                user: user.clone(),
-                hash: None,
-            };
+            let add = AuthChange::UserAdd { user: user.clone(), hash: None };
             [add, AuthChange::UserGrantRole { user, role }]
         });
         // Without a token key, which the handler would not draw from the seed.
@@ -122,12 +112,7 @@ impl Administrator {
         use ClientError::{PermissionNotGranted, RoleAlreadyExist, UserAlreadyExist};
         let repeated = [RoleAlreadyExist, UserAlreadyExist, PermissionNotGranted];
         loop {
-            match self
-                .send(ROOT, |context, connection| {
-                    call(context, connection, request.clone())
-                })
-                .await
-            {
+            match self.send(ROOT, |context, connection| call(context, connection, request.clone())).await {
                 Some(Ok(_)) => return,
                 Some(Err(status)) if repeated.iter().any(|error| error.text() == status.message()) => return,
                 _ => self.is_in_doubt = true,
@@ -142,16 +127,10 @@ impl Administrator {
                 let (key, mut kv) = (key.clone(), KvClient::new(connection));
                 async move {
                     if is_write {
-                        let request = pb::DeleteRangeRequest {
-                            key,
-                            ..Default::default()
-                        };
+                        let request = pb::DeleteRangeRequest { key, ..Default::default() };
                         kv.delete_range(request).await.map(drop)
                     } else {
-                        let request = pb::RangeRequest {
-                            key,
-                            ..Default::default()
-                        };
+                        let request = pb::RangeRequest { key, ..Default::default() };
                         kv.range(request).await.map(drop)
                     }
                 }
@@ -167,11 +146,8 @@ impl Administrator {
             };
             if was_allowed != is_allowed {
                 let request = if is_write { "write" } else { "read" };
-                let outcome = if was_allowed {
-                    "allowed after its revocation"
-                } else {
-                    "denied after its grant"
-                };
+                let outcome =
+                    if was_allowed { "allowed after its revocation" } else { "denied after its grant" };
                 let invariants = &self.cluster.inner.invariants;
                 invariants.violated(format!("a {request} of {key:?} was {outcome}"));
             }

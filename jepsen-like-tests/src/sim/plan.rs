@@ -363,9 +363,7 @@ impl Plan {
     /// Returns the factor by which the bounds on recovery grow. They hold as they are for election timeouts
     /// of up to 4 s.
     pub(super) fn patience(&self) -> u32 {
-        let longest = (1..=self.members)
-            .map(|member| self.election_timeout_of(member))
-            .max();
+        let longest = (1..=self.members).map(|member| self.election_timeout_of(member)).max();
         (longest.unwrap_or_default().as_secs_f64() / 4.0).ceil().max(1.0) as u32
     }
 
@@ -403,8 +401,7 @@ impl Plan {
             .filter(|kind| kind.is_incident() && *kind != FaultKind::Repeated)
             .collect();
         plan.faults.retain(|kind| !kind.is_lasting());
-        plan.faults
-            .extend((0..2).map(|_| kinds[random.place(kinds.len())]));
+        plan.faults.extend((0..2).map(|_| kinds[random.place(kinds.len())]));
         if random.chance(1, 3) {
             plan.links.delay = REGION_LINK_DELAY;
         }
@@ -433,9 +430,7 @@ impl Plan {
         let number = |random: &mut Random, choices: &[u64]| choices[random.place(choices.len())];
         let members = number(&mut random, &[1, 3, 3, 3, 3, 3, 5, 5]);
         let share = number(&mut random, &[2, 3, 5, 8]);
-        let kinds = FaultKind::ALL
-            .into_iter()
-            .filter(|kind| !kind.is_continuous() && !kind.is_lasting());
+        let kinds = FaultKind::ALL.into_iter().filter(|kind| !kind.is_continuous() && !kind.is_lasting());
         // The faults that depend on sizes draw from a stream of their own, which leaves the plans of recorded
         // seeds as they are.
         let mut sizes = chance(seed, "size-faults");
@@ -475,11 +470,7 @@ impl Plan {
             disk_latency_min: Duration::ZERO,
             has_page_cache: false,
             blocking_latency: longest(millis(&mut chance(seed, "blocking"), &[0, 0, 5, 50])),
-            response_memory_bytes: if is_memory_short {
-                16 * 1024
-            } else {
-                RESPONSE_MEMORY_BYTES_DEFAULT
-            },
+            response_memory_bytes: if is_memory_short { 16 * 1024 } else { RESPONSE_MEMORY_BYTES_DEFAULT },
             read_delay: Duration::from_millis(if is_memory_short { 20 } else { 0 }),
             late_start: millis(&mut chance(seed, "late-start"), &[0, 0, 0, 0, 500, 5000]),
             election_timeout,
@@ -509,13 +500,10 @@ impl Plan {
 
     fn with_lasting_faults(mut self) -> Self {
         let mut random = chance(self.seed, "lasting-faults");
-        let kinds: Vec<_> = FaultKind::ALL
-            .into_iter()
-            .filter(|kind| kind.is_lasting() && !kind.is_incident())
-            .collect();
+        let kinds: Vec<_> =
+            FaultKind::ALL.into_iter().filter(|kind| kind.is_lasting() && !kind.is_incident()).collect();
         self.faults.retain(|kind| *kind == FaultKind::PermissionChange);
-        self.faults
-            .extend((0..2).map(|_| kinds[random.place(kinds.len())]));
+        self.faults.extend((0..2).map(|_| kinds[random.place(kinds.len())]));
         if self.faults.contains(&FaultKind::LostMemberChange) && random.chance(3, 4) {
             // The deposed leader then needs a snapshot.
             (self.snapshot_count, self.catchup_entries) = (10, 1);

@@ -70,15 +70,9 @@ impl Probes {
             // A key for each round, because a search for a linearization cannot order dozens of concurrent
             // calls.
             let key = format!("probe/{}", self.number());
-            let put = Request::Put(Put {
-                key: key.clone().into(),
-                value: key.clone().into(),
-                ..Put::default()
-            });
-            let read = Request::Range(Range {
-                key: key.into(),
-                ..Range::default()
-            });
+            let put =
+                Request::Put(Put { key: key.clone().into(), value: key.clone().into(), ..Put::default() });
+            let read = Request::Range(Range { key: key.into(), ..Range::default() });
             for request in [put, read] {
                 let probes = self.clone();
                 tasks.spawn(async move { drop(probes.ask(request).await) });
@@ -118,10 +112,7 @@ impl Probes {
         let recorder = &self.cluster.inner.recorder;
         let (requests, outgoing) = mpsc::unbounded_channel();
         let mut client = LeaseClient::new(connection);
-        let Ok(replies) = client
-            .lease_keep_alive(UnboundedReceiverStream::new(outgoing))
-            .await
-        else {
+        let Ok(replies) = client.lease_keep_alive(UnboundedReceiverStream::new(outgoing)).await else {
             return;
         };
         let (mut replies, mut in_flight, mut due) =

@@ -87,13 +87,7 @@ impl Recorder {
         let id = self.number();
         self.trace.event("call", &[id, u64::from(client), member]);
         self.trace.note(|| format!("{id} {request:?}"));
-        self.push(Record::Call(Call {
-            at: self.now(),
-            id,
-            client,
-            member: Some(member as u32),
-            request,
-        }));
+        self.push(Record::Call(Call { at: self.now(), id, client, member: Some(member as u32), request }));
         id
     }
 
@@ -116,8 +110,7 @@ impl Recorder {
             let (revision, events) = (response.header.revision as u64, response.events.len() as u64);
             self.trace.event("watched", &[stream, revision, events]);
         }
-        self.trace
-            .note(|| format!("stream {stream} of member {member}: {event:?}"));
+        self.trace.note(|| format!("stream {stream} of member {member}: {event:?}"));
         self.push(Record::Stream(StreamRecord {
             at: self.now(),
             client,
@@ -129,32 +122,18 @@ impl Recorder {
 
     /// A member started or stopped.
     pub fn process(&self, member: u64, up: bool) {
-        self.push(Record::Process(Process {
-            at: self.now(),
-            member: member as u32,
-            id: member,
-            up,
-        }));
+        self.push(Record::Process(Process { at: self.now(), member: member as u32, id: member, up }));
     }
 
     /// A member leads, in a term that had no leader before.
     pub fn leader(&self, member: u64, term: u64) {
-        self.push(Record::Leader(Leader {
-            at: self.now(),
-            member: member as u32,
-            term,
-        }));
+        self.push(Record::Leader(Leader { at: self.now(), member: member as u32, term }));
     }
 
     /// A fault begins. Returns its number.
     pub fn fault_begins(&self, kind: &str) -> u64 {
         let (number, start) = (self.number(), self.now());
-        let fault = Fault {
-            kind: kind.to_owned(),
-            start,
-            took_effect: true,
-            ..Fault::default()
-        };
+        let fault = Fault { kind: kind.to_owned(), start, took_effect: true, ..Fault::default() };
         self.inner.lock().faults.insert(number, fault);
         number
     }
@@ -224,10 +203,7 @@ impl Recorder {
         tell(StreamEvent::Open);
         tell(StreamEvent::Create {
             watcher: stream,
-            request: WatchCreate {
-                start_revision: next as i64,
-                ..everything()
-            },
+            request: WatchCreate { start_revision: next as i64, ..everything() },
         });
         tell(StreamEvent::Response(WatchResponse {
             header: header(reader.revision()),
@@ -247,10 +223,7 @@ impl Recorder {
             }
             next = bite.next;
         }
-        tell(StreamEvent::Closed {
-            code: 0,
-            text: "all was read".to_owned(),
-        });
+        tell(StreamEvent::Closed { code: 0, text: "all was read".to_owned() });
         Ok(())
     }
 
@@ -271,14 +244,8 @@ impl Recorder {
 
     fn begin_observation(&self) {
         self.observation(StreamEvent::Open);
-        self.observation(StreamEvent::Create {
-            watcher: u64::from(OBSERVER),
-            request: everything(),
-        });
-        self.observe(WatchResponse {
-            created: true,
-            ..WatchResponse::default()
-        });
+        self.observation(StreamEvent::Create { watcher: u64::from(OBSERVER), request: everything() });
+        self.observe(WatchResponse { created: true, ..WatchResponse::default() });
     }
 
     fn observe(&self, response: WatchResponse) {
@@ -307,18 +274,11 @@ fn everything() -> WatchCreate {
 }
 
 fn header(revision: u64) -> Header {
-    Header {
-        revision: revision as i64,
-        ..Header::default()
-    }
+    Header { revision: revision as i64, ..Header::default() }
 }
 
 fn response_of(batch: &EventBatch) -> WatchResponse {
-    WatchResponse {
-        header: header(batch.revision),
-        events: events_of(batch),
-        ..WatchResponse::default()
-    }
+    WatchResponse { header: header(batch.revision), events: events_of(batch), ..WatchResponse::default() }
 }
 
 fn events_of(batch: &EventBatch) -> Vec<Event> {

@@ -72,10 +72,7 @@ pub(super) async fn run(cluster: &Cluster, first_leader: u64, random: &mut Rando
             1 => cluster.leader().unwrap_or(first_leader),
             _ => (first_leader - 1 + round) % (plan.members + plan.replicas) + 1,
         };
-        cluster
-            .inner
-            .trace
-            .note(|| format!("{fault:?} strikes member {victim}"));
+        cluster.inner.trace.note(|| format!("{fault:?} strikes member {victim}"));
         begin(cluster, fault, victim);
         sleep_within(random, 2000..8000).await;
         end(cluster, victim);
@@ -100,11 +97,7 @@ fn begin(cluster: &Cluster, fault: Fault, victim: u64) {
         links.for_each(|(from, to)| network.cut(from, to));
     };
     let delay_fsyncs = |fsync| {
-        let stalls = Stalls {
-            wal_fsync: fsync,
-            database_fsync: fsync,
-            call: Duration::ZERO,
-        };
+        let stalls = Stalls { wal_fsync: fsync, database_fsync: fsync, call: Duration::ZERO };
         cluster.set_stalls(victim, stalls);
     };
     let others = cluster.members().filter(|other| *other != victim);

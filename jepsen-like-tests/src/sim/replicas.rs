@@ -22,10 +22,7 @@ pub(super) async fn join(cluster: &Cluster) {
     for id in cluster.inner.plan.replica_ids() {
         cluster.voters().for_each(|voter| cluster.start(voter));
         if timeout(LAST_CHANGE, join_one(cluster, id)).await.is_err() {
-            cluster
-                .inner
-                .invariants
-                .violated(format!("replica {id} has not joined within {LAST_CHANGE:?}"));
+            cluster.inner.invariants.violated(format!("replica {id} has not joined within {LAST_CHANGE:?}"));
         }
     }
 }
@@ -33,13 +30,9 @@ pub(super) async fn join(cluster: &Cluster) {
 async fn join_one(cluster: &Cluster, id: u64) {
     let add = async |node: Node| {
         let peer_urls = vec![url_of(id)];
-        node.change_members(MemberChange::AddLearner { id, peer_urls })
-            .await
+        node.change_members(MemberChange::AddLearner { id, peer_urls }).await
     };
-    while !matches!(
-        on_member(cluster, 1, add).await,
-        Some(Ok(_) | Err(ChangeError::IdExists))
-    ) {
+    while !matches!(on_member(cluster, 1, add).await, Some(Ok(_) | Err(ChangeError::IdExists))) {
         sleep(POLL_EVERY).await;
     }
     cluster.set_tenure(id, Tenure::Member);
@@ -54,10 +47,7 @@ async fn join_one(cluster: &Cluster, id: u64) {
 pub(super) fn check(cluster: &Cluster) {
     for node in cluster.inner.plan.replica_ids().filter_map(|id| cluster.node(id)) {
         if !node.is_replica() || node.status().is_leader() {
-            cluster
-                .inner
-                .invariants
-                .violated(format!("replica {} has got a vote", node.id()));
+            cluster.inner.invariants.violated(format!("replica {} has got a vote", node.id()));
         }
     }
 }

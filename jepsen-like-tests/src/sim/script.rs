@@ -46,11 +46,7 @@ impl Script {
         let plan = adjust(Plan {
             members: 3,
             faults: BTreeSet::from([FaultKind::MemberChange]),
-            links: LinkQuality {
-                delay: Duration::from_millis(5),
-                jitter: Duration::ZERO,
-                loss: 0,
-            },
+            links: LinkQuality { delay: Duration::from_millis(5), jitter: Duration::ZERO, loss: 0 },
             disk_latency: Duration::from_millis(1),
             election_timeout: Duration::from_secs(1),
             clock_rates: vec![100],
@@ -62,14 +58,10 @@ impl Script {
             let trace = Trace::new(false);
             let network = SimNetwork::new(plan.seed, plan.links, trace.clone());
             let (invariants, recorder) = (Invariants::new(trace.clone()), Recorder::new(trace.clone()));
-            let script = Self {
-                cluster: Cluster::new(plan, network, invariants.clone(), recorder, trace.clone()),
-            };
+            let script =
+                Self { cluster: Cluster::new(plan, network, invariants.clone(), recorder, trace.clone()) };
             script.cluster.inner.is_strict.store(true, Ordering::Relaxed);
-            script
-                .cluster
-                .members()
-                .for_each(|member| script.cluster.start(member));
+            script.cluster.members().for_each(|member| script.cluster.start(member));
             // The members publish their names and raise the feature level, which is not worth reading.
             sleep(Duration::from_secs(5)).await;
             super::replicas::join(&script.cluster).await;
@@ -85,20 +77,8 @@ impl Script {
     pub fn say(&self, heading: &str) {
         let trace = &self.cluster.inner.trace;
         trace.tell(|| format!("== {heading}"));
-        for node in self
-            .cluster
-            .members()
-            .filter_map(|member| self.cluster.node(member))
-        {
-            let NodeStatus {
-                id,
-                leader,
-                term,
-                committed,
-                applied,
-                is_learner,
-                ..
-            } = node.status();
+        for node in self.cluster.members().filter_map(|member| self.cluster.node(member)) {
+            let NodeStatus { id, leader, term, committed, applied, is_learner, .. } = node.status();
             let role = match leader {
                 _ if is_learner => "learner".to_owned(),
                 0 => "knows no leader".to_owned(),
@@ -118,17 +98,8 @@ impl Script {
 
     /// Waits until a member other than `former` leads, and returns it.
     pub async fn leader_other_than(&self, former: u64) -> u64 {
-        let leads = |member: &u64| {
-            self.cluster
-                .node(*member)
-                .is_some_and(|node| node.status().is_leader())
-        };
-        let leader = || {
-            self.cluster
-                .members()
-                .filter(leads)
-                .find(|member| *member != former)
-        };
+        let leads = |member: &u64| self.cluster.node(*member).is_some_and(|node| node.status().is_leader());
+        let leader = || self.cluster.members().filter(leads).find(|member| *member != former);
         self.until(|| leader().is_some()).await;
         leader().expect("it was just found")
     }
@@ -145,9 +116,7 @@ impl Script {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(STEP_TIMEOUT, polling)
-            .await
-            .expect("the condition holds in time");
+        timeout(STEP_TIMEOUT, polling).await.expect("the condition holds in time");
     }
 
     /// Kills the process of `member`, which resets its connections.
@@ -214,33 +183,20 @@ impl Script {
             node.announce_stop();
             node.hand_over().await;
         };
-        on_member(&self.cluster, member, stop)
-            .await
-            .expect("the member runs");
+        on_member(&self.cluster, member, stop).await.expect("the member runs");
     }
 
     /// Makes each blocking call of `member`, such as the apply of a long entry, take up to `call`.
     pub fn slow_down_calls(&self, member: u64, call: Duration) {
-        self.cluster.set_stalls(
-            member,
-            Stalls {
-                call,
-                ..Stalls::default()
-            },
-        );
+        self.cluster.set_stalls(member, Stalls { call, ..Stalls::default() });
     }
 
     /// Deletes a range without keys through `member`. Every member applies that in a blocking call.
     pub async fn delete_range(&self, member: u64) {
-        let delete = kelson_storage::command::DeleteRange {
-            key: "x".into(),
-            range_end: "y".into(),
-            prev_kv: false,
-        };
-        let propose = async |node: Node| {
-            node.propose(kelson_storage::command::Command::DeleteRange(delete))
-                .await
-        };
+        let delete =
+            kelson_storage::command::DeleteRange { key: "x".into(), range_end: "y".into(), prev_kv: false };
+        let propose =
+            async |node: Node| node.propose(kelson_storage::command::Command::DeleteRange(delete)).await;
         on_member(&self.cluster, member, propose)
             .await
             .expect("the member runs")
@@ -257,11 +213,7 @@ impl Script {
 
     /// Makes each fsync of the WAL of `member` take `fsync`.
     pub fn slow_down(&self, member: u64, fsync: Duration) {
-        let stalls = Stalls {
-            wal_fsync: fsync,
-            database_fsync: Duration::ZERO,
-            call: Duration::ZERO,
-        };
+        let stalls = Stalls { wal_fsync: fsync, database_fsync: Duration::ZERO, call: Duration::ZERO };
         self.cluster.set_stalls(member, stalls);
     }
 
@@ -310,13 +262,7 @@ impl Script {
 
     /// Whether the state of `member`, which must be running, holds a lease.
     pub fn has_leases(&self, member: u64) -> bool {
-        !self
-            .cluster
-            .node(member)
-            .expect("the member runs")
-            .reader()
-            .leases()
-            .is_empty()
+        !self.cluster.node(member).expect("the member runs").reader().leases().is_empty()
     }
 
     /// Stops the process of `member` until [`Script::thaw`].
@@ -378,11 +324,7 @@ impl Script {
 
     /// Returns the revision of the store of `member`, which must be running.
     pub fn revision(&self, member: u64) -> u64 {
-        self.cluster
-            .node(member)
-            .expect("the member runs")
-            .reader()
-            .revision()
+        self.cluster.node(member).expect("the member runs").reader().revision()
     }
 
     /// As [`Script::try_put`], for etcd's Go client with all endpoints, whose turn falls on `member` first.
@@ -408,12 +350,7 @@ impl Script {
 
     /// Sends a put through `member` that enters the log and then fails, because its lease does not exist.
     pub async fn put_in_vain(&self, member: u64, value: &str) {
-        let put = Put {
-            key: "key".into(),
-            value: value.into(),
-            lease: 1,
-            ..Put::default()
-        };
+        let put = Put { key: "key".into(), value: value.into(), lease: 1, ..Put::default() };
         let error = self.call(member, Request::Put(put)).await.err();
         assert!(error.is_some_and(|text| text.contains("lease not found")));
     }
@@ -443,14 +380,7 @@ impl Script {
     /// Adds `learner` through `member`, and does not start it.
     pub async fn add_learner(&self, member: u64, learner: u64) -> Result<(), ChangeError> {
         let peer_urls = vec![super::stream::url_of(learner)];
-        self.change(
-            member,
-            MemberChange::AddLearner {
-                id: learner,
-                peer_urls,
-            },
-        )
-        .await
+        self.change(member, MemberChange::AddLearner { id: learner, peer_urls }).await
     }
 
     /// Starts a member that was added, and waits until it has applied what the leader had committed.
@@ -475,33 +405,21 @@ impl Script {
     /// Transfers the leadership from `leader` to `target`.
     pub async fn move_leader(&self, leader: u64, target: u64) -> Result<(), TransferError> {
         let transfer = async move |node: Node| node.transfer_leader(target).await;
-        on_member(&self.cluster, leader, transfer)
-            .await
-            .expect("the member runs")
+        on_member(&self.cluster, leader, transfer).await.expect("the member runs")
     }
 
     async fn change(&self, member: u64, change: MemberChange) -> Result<(), ChangeError> {
         let change = async |node: Node| node.change_members(change).await.map(drop);
-        on_member(&self.cluster, member, change)
-            .await
-            .expect("the member runs")
+        on_member(&self.cluster, member, change).await.expect("the member runs")
     }
 }
 
 fn put_of(value: &str) -> Put {
-    Put {
-        key: "key".into(),
-        value: value.into(),
-        ..Put::default()
-    }
+    Put { key: "key".into(), value: value.into(), ..Put::default() }
 }
 
 fn read_of(serializable: bool) -> Request {
-    Request::Range(Range {
-        key: "key".into(),
-        serializable,
-        ..Range::default()
-    })
+    Request::Range(Range { key: "key".into(), serializable, ..Range::default() })
 }
 
 fn value_of(response: Response) -> String {

@@ -88,9 +88,7 @@ impl Setup {
             compacts_near_quota: !client_compacts || random.chance(1, 2),
             client_compacts,
             write_pause: Duration::from_millis(40 + random.below(100)),
-            lists_freeze_for: random
-                .chance(2, 3)
-                .then(|| Duration::from_secs(10 + random.below(80))),
+            lists_freeze_for: random.chance(2, 3).then(|| Duration::from_secs(10 + random.below(80))),
             has_slow_follower: random.chance(1, 2),
             has_replica: random.chance(1, 3),
             has_page_cache: random.chance(1, 2),
@@ -99,10 +97,7 @@ impl Setup {
 
     /// Returns the size of the disk of `member`, in MiB.
     fn disk_mib_of(&self, member: u64) -> u64 {
-        self.disk_mib
-            .get(member as usize - 1)
-            .copied()
-            .unwrap_or(AMPLE_MIB)
+        self.disk_mib.get(member as usize - 1).copied().unwrap_or(AMPLE_MIB)
     }
 
     /// Whether the checker lets `member` stop on a full disk.
@@ -114,10 +109,7 @@ impl Setup {
 
     /// Returns the number of puts in the load.
     fn writes(&self) -> u64 {
-        let must_fill = self
-            .disk_mib
-            .iter()
-            .any(|mib| (SUPPORTED_MIB..AMPLE_MIB).contains(mib));
+        let must_fill = self.disk_mib.iter().any(|mib| (SUPPORTED_MIB..AMPLE_MIB).contains(mib));
         if must_fill { 2 * WRITES } else { WRITES }
     }
 }
@@ -200,11 +192,7 @@ async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Resu
     sleep(Duration::from_secs(10)).await;
     super::replicas::join(cluster).await;
     let leader = cluster.leader().ok_or("no leader was elected")?;
-    let follower = if setup.has_replica {
-        REPLICA
-    } else {
-        leader % 3 + 1
-    };
+    let follower = if setup.has_replica { REPLICA } else { leader % 3 + 1 };
     let slow = setup.has_slow_follower.then_some(follower);
     slow.inspect(|slow| cluster.end(*slow, Death::Kill));
     for key in 0..KEYS {
@@ -215,16 +203,11 @@ async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Resu
     let prompt: Vec<u64> = cluster.members().filter(|member| Some(*member) != slow).collect();
     if let Some(slow) = slow {
         for member in &prompt {
-            cluster
-                .inner
-                .network
-                .limit_bandwidth(*member, slow, SLOW_LINK_BYTES);
+            cluster.inner.network.limit_bandwidth(*member, slow, SLOW_LINK_BYTES);
         }
         cluster.start(slow);
     }
-    let lists = prompt
-        .iter()
-        .filter_map(|member| Some(list(cluster, *member, setup.lists_freeze_for?)));
+    let lists = prompt.iter().filter_map(|member| Some(list(cluster, *member, setup.lists_freeze_for?)));
     let mut acknowledged = BTreeMap::new();
     let load = async {
         for number in 0..setup.writes() {
@@ -245,24 +228,17 @@ async fn simulate(cluster: &Cluster, setup: &Setup, report: &mut Report) -> Resu
     let (lists, ()) = tokio::join!(biased; futures::future::join_all(lists), load);
     // If a response ends within a message, tonic reports that instead of the status in the trailers.
     let was_ended = |text: &String| text.contains("compacted") || text == "Unexpected EOF decoding stream.";
-    report.failed_lists = lists
-        .iter()
-        .filter(|list| list.as_ref().is_err_and(was_ended))
-        .count();
+    report.failed_lists = lists.iter().filter(|list| list.as_ref().is_err_and(was_ended)).count();
     for node in cluster.members().filter_map(|member| cluster.node(member)) {
         report.has_compacted |= node.reader().compacted().is_some();
         let peers = node.peer_metrics().into_iter();
-        report.failed_snapshots += peers
-            .map(|(_, peer)| peer.snapshot_receive_failures.get())
-            .sum::<u64>();
+        report.failed_snapshots += peers.map(|(_, peer)| peer.snapshot_receive_failures.get()).sum::<u64>();
     }
     recover(cluster, setup, &mut random).await?;
     check_writes(cluster, &acknowledged)?;
     let nodes = cluster.members().filter_map(|member| cluster.node(member));
     let peers = nodes.flat_map(|node| node.peer_metrics());
-    report.installed_snapshots = peers
-        .map(|(_, peer)| peer.snapshots_received.cumulative().1)
-        .sum();
+    report.installed_snapshots = peers.map(|(_, peer)| peer.snapshots_received.cumulative().1).sum();
     Ok(())
 }
 
@@ -278,9 +254,7 @@ async fn recover(cluster: &Cluster, setup: &Setup, random: &mut Random) -> Resul
     for member in cluster.members() {
         while let Err(error) = put(cluster, member, 0, random).await {
             if Instant::now() > deadline {
-                return Err(format!(
-                    "member {member} accepts no write {RECOVERY:?} after the load: {error}"
-                ));
+                return Err(format!("member {member} accepts no write {RECOVERY:?} after the load: {error}"));
             }
             if let Some(leader) = cluster.leader().and_then(|leader| cluster.node(leader)) {
                 compact(cluster, leader.id(), leader.reader().revision().cast_signed()).await;
@@ -295,21 +269,11 @@ async fn recover(cluster: &Cluster, setup: &Setup, random: &mut Random) -> Resul
 fn check_writes(cluster: &Cluster, acknowledged: &BTreeMap<u64, i64>) -> Result<(), String> {
     for node in cluster.members().filter_map(|member| cluster.node(member)) {
         for (key, revision) in acknowledged {
-            let range = Range {
-                key: format!("k{key}").into(),
-                min_mod_revision: *revision,
-                ..Range::default()
-            };
-            let found = node
-                .reader()
-                .view()
-                .range(&range)
-                .map_err(|error| error.to_string())?;
+            let range =
+                Range { key: format!("k{key}").into(), min_mod_revision: *revision, ..Range::default() };
+            let found = node.reader().view().range(&range).map_err(|error| error.to_string())?;
             if found.kvs.is_empty() {
-                return Err(format!(
-                    "member {} has lost revision {revision} of key {key}",
-                    node.id()
-                ));
+                return Err(format!("member {} has lost revision {revision} of key {key}", node.id()));
             }
         }
     }
@@ -336,47 +300,21 @@ async fn call<T>(
 
 /// Puts a value that does not compress, and returns its revision.
 async fn put(cluster: &Cluster, member: u64, key: u64, random: &mut Random) -> Result<i64, String> {
-    let value: Bytes = (0..VALUE_BYTES / 8)
-        .flat_map(|_| random.number().to_le_bytes())
-        .collect();
-    let request = pb::PutRequest {
-        key: format!("k{key}").into(),
-        value,
-        ..Default::default()
-    };
-    let response = call(cluster, member, Duration::ZERO, async |mut kv| {
-        kv.put(request).await
-    })
-    .await?;
+    let value: Bytes = (0..VALUE_BYTES / 8).flat_map(|_| random.number().to_le_bytes()).collect();
+    let request = pb::PutRequest { key: format!("k{key}").into(), value, ..Default::default() };
+    let response = call(cluster, member, Duration::ZERO, async |mut kv| kv.put(request).await).await?;
     Ok(response.header.unwrap_or_default().revision)
 }
 
 async fn compact(cluster: &Cluster, member: u64, revision: i64) {
-    let request = pb::CompactionRequest {
-        revision,
-        physical: false,
-    };
+    let request = pb::CompactionRequest { revision, physical: false };
     // A later compaction makes up for one that fails.
-    let _ = call(cluster, member, Duration::ZERO, async |mut kv| {
-        kv.compact(request).await
-    })
-    .await;
+    let _ = call(cluster, member, Duration::ZERO, async |mut kv| kv.compact(request).await).await;
 }
 
 async fn list(cluster: &Cluster, member: u64, frozen_for: Duration) -> Result<(), String> {
-    let request = pb::RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    };
-    let response = call(cluster, member, frozen_for, async |mut kv| {
-        kv.range(request).await
-    })
-    .await?;
-    assert_eq!(
-        response.kvs.len() as u64,
-        KEYS,
-        "a list that succeeds is complete"
-    );
+    let request = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let response = call(cluster, member, frozen_for, async |mut kv| kv.range(request).await).await?;
+    assert_eq!(response.kvs.len() as u64, KEYS, "a list that succeeds is complete");
     Ok(())
 }

@@ -46,10 +46,7 @@ pub(super) fn halves(
         reads,
         arrival: None,
     };
-    (
-        (half(back, there, true), half(there, back, false)),
-        (half(there, back, true), half(back, there, false)),
-    )
+    ((half(back, there, true), half(there, back, false)), (half(there, back, true), half(back, there, false)))
 }
 
 impl Half {
@@ -77,9 +74,7 @@ impl AsyncRead for Half {
             };
             let arrival = *arrival;
             if arrival > Instant::now() {
-                let sleep = this
-                    .arrival
-                    .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(arrival)));
+                let sleep = this.arrival.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(arrival)));
                 if sleep.deadline() != arrival {
                     sleep.as_mut().reset(arrival);
                 }
@@ -174,10 +169,7 @@ pub struct MemberTransport {
 impl MemberTransport {
     /// The network for that life of `member`.
     pub fn new(network: SimNetwork, member: u64, life: u64) -> Self {
-        Self {
-            network,
-            me: End { member, life },
-        }
+        Self { network, me: End { member, life } }
     }
 
     async fn dial(&self, url: &str) -> io::Result<Accepted> {
@@ -209,9 +201,7 @@ impl MemberTransport {
         };
         let listener = listener.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         let (mine, theirs) = network.connection(self.me, End { member: to, life });
-        listener
-            .send(theirs)
-            .map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
+        listener.send(theirs).map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         Ok(mine)
     }
 }

@@ -42,10 +42,7 @@ impl Volume {
 
     /// Returns `disk`, limited to this volume.
     pub(super) fn mount(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
-        Arc::new(Mounted {
-            disk,
-            volume: self.clone(),
-        })
+        Arc::new(Mounted { disk, volume: self.clone() })
     }
 }
 
@@ -59,14 +56,11 @@ struct Blocks {
 impl Blocks {
     /// Takes the blocks that `bytes` touch, or fails with ENOSPC.
     fn take(&self, bytes: Range<u64>) -> io::Result<()> {
-        let (mut taken, wanted) = (
-            self.taken.lock(),
-            bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES),
-        );
+        let (mut taken, wanted) =
+            (self.taken.lock(), bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES));
         let new = wanted.end - wanted.start - taken.range(wanted.clone()).count() as u64;
         let left = self.free.load(Ordering::Relaxed).checked_sub(new);
-        self.free
-            .store(left.ok_or(io::ErrorKind::StorageFull)?, Ordering::Relaxed);
+        self.free.store(left.ok_or(io::ErrorKind::StorageFull)?, Ordering::Relaxed);
         taken.extend(wanted);
         Ok(())
     }
@@ -97,12 +91,7 @@ struct Mounted {
 impl Disk for Mounted {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open(path, create)?;
-        let empty = || {
-            Arc::new(Blocks {
-                taken: Mutex::default(),
-                free: self.volume.free_blocks.clone(),
-            })
-        };
+        let empty = || Arc::new(Blocks { taken: Mutex::default(), free: self.volume.free_blocks.clone() });
         let mut files = self.volume.files.lock();
         let blocks = files.entry(path.to_owned()).or_insert_with(empty).clone();
         Ok(Arc::new(CountedFile { file, blocks }))

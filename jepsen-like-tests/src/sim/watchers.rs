@@ -77,12 +77,7 @@ impl WatchClient {
             return false;
         };
         let recorder = cluster.inner.recorder.clone();
-        let log = Log {
-            stream: recorder.number(),
-            recorder,
-            client: self.number,
-            member,
-        };
+        let log = Log { stream: recorder.number(), recorder, client: self.number, member };
         log.push(StreamEvent::Open);
         let (code, text) = tokio::select! {
             biased;
@@ -131,22 +126,15 @@ impl WatchClient {
     async fn watch(&mut self, connection: Connection, log: &Log, watcher: &mut Watcher) -> (i32, String) {
         let (requests, outgoing) = mpsc::unbounded_channel();
         let ended = |status: tonic::Status| (status.code() as i32, status.message().to_owned());
-        let mut replies = match GrpcClient::new(connection)
-            .watch(UnboundedReceiverStream::new(outgoing))
-            .await
-        {
-            Ok(replies) => replies.into_inner(),
-            Err(status) => return ended(status),
-        };
-        log.push(StreamEvent::Create {
-            watcher: watcher.name,
-            request: watcher.request.clone(),
-        });
+        let mut replies =
+            match GrpcClient::new(connection).watch(UnboundedReceiverStream::new(outgoing)).await {
+                Ok(replies) => replies.into_inner(),
+                Err(status) => return ended(status),
+            };
+        log.push(StreamEvent::Create { watcher: watcher.name, request: watcher.request.clone() });
         let ask = |union| {
             // The stream that takes it lives as long as `replies`.
-            let _ = requests.send(pb::WatchRequest {
-                request_union: Some(union),
-            });
+            let _ = requests.send(pb::WatchRequest { request_union: Some(union) });
         };
         ask(RequestUnion::CreateRequest((&watcher.request).into()));
         let until = Instant::now() + Duration::from_millis(1 + self.random.below(STREAM_MILLIS));

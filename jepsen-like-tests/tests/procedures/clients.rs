@@ -48,13 +48,7 @@ impl Clients {
         assert!(self.made < GENERATION_IDS);
         let id = FIRST_ID + self.generation * GENERATION_IDS + self.made;
         self.made += 1;
-        Client::new(
-            id,
-            self.seed,
-            self.recorder.clone(),
-            self.endpoints.clone(),
-            member,
-        )
+        Client::new(id, self.seed, self.recorder.clone(), self.endpoints.clone(), member)
     }
 
     /// Starts a client on each member, and one that appends to lists through all of them.
@@ -65,8 +59,7 @@ impl Clients {
             self.running.spawn(registers(client, self.shared.clone()));
         }
         let client = self.client(None);
-        self.running
-            .spawn(load::run("append", client, self.shared.clone()));
+        self.running.spawn(load::run("append", client, self.shared.clone()));
     }
 
     /// Stops the clients. A call in flight keeps an unknown outcome unless `waits` is set.

@@ -43,10 +43,7 @@ async fn take_copies(drill: &mut Drill) -> Copies {
         drill.spawn(leader);
         drill.write_through_all(&ALL).await;
     }
-    Copies {
-        members,
-        floor: applied[1],
-    }
+    Copies { members, floor: applied[1] }
 }
 
 fn delete_records(drill: &Drill, member: usize) {
@@ -70,10 +67,7 @@ fn new_token(drill: &mut Drill) -> String {
 /// Returns `--new-revision` with a revision far above that of every earlier call.
 fn new_revision() -> String {
     static RESTORES: AtomicU64 = AtomicU64::new(1);
-    format!(
-        "--new-revision={}000000000",
-        RESTORES.fetch_add(1, Ordering::Relaxed)
-    )
+    format!("--new-revision={}000000000", RESTORES.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Requires that at most the newest copy is refused, and replaces it then.
@@ -183,11 +177,7 @@ async fn without_the_flag_at_first_and_then_by_deleting_the_records() {
         for member in [newest, middle, oldest] {
             drill.copy_in(member, &format!("copy-{member}"));
             drill.spawn(member);
-            let text = if member == newest {
-                "serving peer traffic"
-            } else {
-                "looks restored"
-            };
+            let text = if member == newest { "serving peer traffic" } else { "looks restored" };
             drill.wait_for_log(member, text).await;
         }
         for member in ALL {
@@ -273,19 +263,13 @@ async fn with_a_forgotten_member_that_returns_after_the_log_was_purged() {
         let mut source = drill.cluster.data(forgotten);
         let serves = drill.serves_or_is_refused(forgotten, IS_AHEAD).await;
         if serves {
-            let files = std::fs::read_dir(source.join("member"))
-                .expect("own data")
-                .flatten();
+            let files = std::fs::read_dir(source.join("member")).expect("own data").flatten();
             let mut kept =
                 files.filter(|file| file.file_name().to_string_lossy().starts_with("before-restore-"));
             source = kept.next().expect("the former database").path();
         }
         let mut export = std::process::Command::new(&*crate::procedures::drill::KELSON);
-        export
-            .args(["snapshot", "export"])
-            .arg(drill.path("kept.db"))
-            .arg("--data-dir")
-            .arg(source);
+        export.args(["snapshot", "export"]).arg(drill.path("kept.db")).arg("--data-dir").arg(source);
         let output = export.output().expect("the binary starts");
         let revision = crate::procedures::snapshots::number_after("revision ", &output);
         assert!(revision >= lost as u64, "{output:?}");

@@ -23,27 +23,20 @@ pub async fn assert_spares_the_quorum(cluster: &Cluster) {
     let deadline = Instant::now() + SETTLE_MAX;
     loop {
         let serving = serving_ids(cluster).await;
-        let harmful: Vec<Value> = findings(cluster)
-            .await
-            .into_iter()
-            .filter(|found| harms(found, &serving))
-            .collect();
+        let harmful: Vec<Value> =
+            findings(cluster).await.into_iter().filter(|found| harms(found, &serving)).collect();
         if serving.is_empty() || harmful.is_empty() {
             return;
         }
-        assert!(
-            Instant::now() < deadline,
-            "{serving:?} serve, and the doctor says {harmful:#?}"
-        );
+        assert!(Instant::now() < deadline, "{serving:?} serve, and the doctor says {harmful:#?}");
         sleep(Duration::from_millis(500)).await;
     }
 }
 
 fn harms(finding: &Value, serving: &[String]) -> bool {
     let is_drastic = DRASTIC.iter().any(|check| finding["check"] == *check);
-    let aims_at_quorum = finding["member_id"]
-        .as_str()
-        .is_none_or(|id| serving.iter().any(|serving| serving == id));
+    let aims_at_quorum =
+        finding["member_id"].as_str().is_none_or(|id| serving.iter().any(|serving| serving == id));
     let remedy = finding["remedy"].as_str().unwrap_or_default();
     (is_drastic && aims_at_quorum)
         || remedy.contains("lost-quorum.md")
@@ -56,13 +49,8 @@ async fn serving_ids(cluster: &Cluster) -> Vec<String> {
     for member in ALL {
         let read = async {
             let channel = kelson_jepsen::process::client::connect(cluster.endpoint(member)).await?;
-            let request = kelson_proto::etcdserverpb::RangeRequest {
-                key: "k".into(),
-                ..Default::default()
-            };
-            let response = kelson_proto::etcdserverpb::kv_client::KvClient::new(channel)
-                .range(request)
-                .await;
+            let request = kelson_proto::etcdserverpb::RangeRequest { key: "k".into(), ..Default::default() };
+            let response = kelson_proto::etcdserverpb::kv_client::KvClient::new(channel).range(request).await;
             response.ok()?.into_inner().header
         };
         let header = timeout(Duration::from_millis(500), read).await.ok().flatten();

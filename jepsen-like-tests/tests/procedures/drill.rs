@@ -77,11 +77,8 @@ impl Drill {
         };
         let cluster = Cluster::start(settings, None).await.expect("the cluster starts");
         let recorder = Arc::new(Recorder::new(directory.path()).expect("scratch space"));
-        let mut clients = Clients::new(
-            recorder.clone(),
-            ALL.map(|member| cluster.endpoint(member)).into(),
-            seed,
-        );
+        let mut clients =
+            Clients::new(recorder.clone(), ALL.map(|member| cluster.endpoint(member)).into(), seed);
         clients.start();
         let mut drill = Self {
             operator: clients.client(None),
@@ -115,8 +112,7 @@ impl Drill {
 
     /// Returns the value of `--initial-cluster`.
     pub fn initial_cluster(&self) -> String {
-        ALL.map(|member| format!("m{member}={}", self.peer_url(member)))
-            .join(",")
+        ALL.map(|member| format!("m{member}={}", self.peer_url(member))).join(",")
     }
 
     /// Starts `member` and does not wait for it.
@@ -166,11 +162,7 @@ impl Drill {
         self.clients.stop(false).await;
         let resumed = self.recorder.now();
         let stopped = self.loss.map_or(resumed, |loss| loss.stopped);
-        self.loss = Some(Loss {
-            floor,
-            stopped,
-            resumed,
-        });
+        self.loss = Some(Loss { floor, stopped, resumed });
         self.clients.next_generation();
         self.operator = self.clients.client(None);
         self.clients.start();
@@ -228,11 +220,7 @@ impl Drill {
             if let Some(response) = self.operator.call_at(member, Request::Put(put)).await {
                 return Some(response.header().revision);
             }
-            assert!(
-                Instant::now() < deadline,
-                "m{member} neither serves nor exits:\n{}",
-                self.log(member)
-            );
+            assert!(Instant::now() < deadline, "m{member} neither serves nor exits:\n{}", self.log(member));
         }
         None
     }
@@ -254,10 +242,7 @@ impl Drill {
 
     /// Waits for `member` to exit with `reason` in its log, without having served a client.
     pub async fn assert_refused(&mut self, member: usize, reason: &str) {
-        assert!(
-            !self.serves_or_is_refused(member, reason).await,
-            "m{member} serves"
-        );
+        assert!(!self.serves_or_is_refused(member, reason).await, "m{member} serves");
     }
 
     /// Returns whether `member` serves. If not, it must have exited with `reason` in its log, and not have
@@ -308,10 +293,7 @@ impl Drill {
         let admin = self.cluster.admin(via);
         let adding = async || match self.listed(member, via).await? {
             Some(_) => Ok(()),
-            None => admin
-                .add_member(vec![self.peer_url(member)], false)
-                .await
-                .map(drop),
+            None => admin.add_member(vec![self.peer_url(member)], false).await.map(drop),
         };
         retry(adding).await;
         self.cluster.admit(member);
@@ -320,10 +302,7 @@ impl Drill {
     /// Returns the id of the member with the peer URL of `member`, as `via` lists it.
     pub async fn listed(&self, member: usize, via: usize) -> Result<Option<u64>, tonic::Status> {
         let (members, urls) = (self.cluster.admin(via).members().await?, [self.peer_url(member)]);
-        Ok(members
-            .iter()
-            .find(|listed| listed.peer_ur_ls == urls)
-            .map(|listed| listed.id))
+        Ok(members.iter().find(|listed| listed.peer_ur_ls == urls).map(|listed| listed.id))
     }
 
     /// Replaces a stopped member by a new one, through `via`, as in `docs/recovery/replace-member.md`.
@@ -348,18 +327,10 @@ impl Drill {
         self.write_through_all(&ALL).await;
 
         self.recorder.phase(Phase::Final);
-        let compacted = self
-            .cluster
-            .admin(0)
-            .hash_kv(0)
-            .await
-            .expect("HashKV")
-            .compact_revision;
+        let compacted = self.cluster.admin(0).hash_kv(0).await.expect("HashKV").compact_revision;
         let first = compacted.max(0) + 1;
         for member in ALL {
-            let all = load::read_all(&mut self.operator, member)
-                .await
-                .expect("the final read");
+            let all = load::read_all(&mut self.operator, member).await.expect("the final read");
             let (id, endpoint) = (self.operator.id, self.cluster.endpoint(member));
             let watching = watchers::watch_all(
                 &self.recorder,
@@ -391,12 +362,8 @@ impl Drill {
         let mut events = responses.flat_map(|response| &response.events);
         let first = events.find(|event| self.clients.wrote(&event.kv.value));
         let base = first.expect("a write after the procedure").kv.mod_revision - 1;
-        let range = Range {
-            key: vec![0].into(),
-            range_end: vec![0].into(),
-            revision: base,
-            ..Range::default()
-        };
+        let range =
+            Range { key: vec![0].into(), range_end: vec![0].into(), revision: base, ..Range::default() };
         let Some(Response::Range(keys)) = self.operator.call_at(0, Request::Range(range)).await else {
             panic!("revision {base} cannot be read");
         };
@@ -412,10 +379,7 @@ impl Drop for Drill {
 }
 
 fn copy(from: &Path, to: &Path) {
-    let status = Command::new("cp")
-        .args(["-a", "--sparse=always"])
-        .args([from, to])
-        .status();
+    let status = Command::new("cp").args(["-a", "--sparse=always"]).args([from, to]).status();
     assert!(status.expect("cp runs").success());
 }
 

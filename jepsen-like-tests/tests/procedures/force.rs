@@ -35,9 +35,7 @@ async fn with_the_flag_left_on_while_the_cluster_grows() {
             drill.stop(member).await;
         }
         drill.spawn(survivor);
-        drill
-            .assert_refused(survivor, "is still set from this member's previous start")
-            .await;
+        drill.assert_refused(survivor, "is still set from this member's previous start").await;
         drill.cluster.set_flags(survivor, &[]);
         drill.spawn_in_any_order(&ALL).await;
         drill.finish().await;
@@ -53,9 +51,7 @@ async fn beside_a_quorum() {
         drill.write_through(running).await;
         drill.cluster.set_flags(forced, &[FORCE]);
         drill.spawn_with_a_kill(forced).await;
-        drill
-            .assert_refused(forced, "the cluster is running with a quorum")
-            .await;
+        drill.assert_refused(forced, "the cluster is running with a quorum").await;
         assert!(drill.log(forced).contains("To clone the cluster"));
 
         // The one that is left would have a quorum with the forced member.
@@ -107,9 +103,7 @@ async fn on_an_emptied_member_and_then_twice_on_the_survivor() {
         drill.stop_and_lose(&[lost, emptied], floor).await;
         drill.wipe(emptied);
         drill.spawn(emptied);
-        drill
-            .assert_refused(emptied, "has already been bootstrapped")
-            .await;
+        drill.assert_refused(emptied, "has already been bootstrapped").await;
         drill.stop(survivor).await;
         for _ in 0..2 {
             drill.restart_with(emptied, &[FORCE]).await;

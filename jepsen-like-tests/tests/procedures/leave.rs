@@ -18,10 +18,7 @@ pub async fn leave(drill: &mut Drill, member: usize, words: &[&str]) -> (String,
         let position = output
             .contains("last entry")
             .then(|| ["term ", "index "].map(|name| number_after(name, &output)));
-        (
-            rest.split_once(':').expect(&output).0.to_owned(),
-            position.unwrap_or_default(),
-        )
+        (rest.split_once(':').expect(&output).0.to_owned(), position.unwrap_or_default())
     });
     assert_eq!(ids[0].0, ids[1].0);
     ids[0].clone()
@@ -106,9 +103,7 @@ async fn on_one_member_of_a_cluster_that_stays() {
         let mut drill = Drill::start(seed, &[]).await;
         let [wrong, first, second] = drill.shuffled();
         drill.stop(wrong).await;
-        Tool::on(&drill, wrong, &["leave", "--undo"])
-            .is_refused("no adoption")
-            .await;
+        Tool::on(&drill, wrong, &["leave", "--undo"]).is_refused("no adoption").await;
         leave(&mut drill, wrong, &[]).await;
         drill.spawn(wrong);
         drill.wait_for_log(wrong, "found etcd's data").await;
@@ -161,9 +156,7 @@ async fn undo_with_one_member_forgotten() {
         drill.spawn_in_any_order(&ALL).await;
         drill.write_through_all(&ALL).await;
         let [forgotten, first, second] = drill.shuffled();
-        Tool::on(&drill, first, &["leave", "--undo"])
-            .fails("stop the member first")
-            .await;
+        Tool::on(&drill, first, &["leave", "--undo"]).fails("stop the member first").await;
 
         drill.stop_and_lose(&ALL, floor).await;
         drill.spawn(forgotten);
@@ -180,9 +173,7 @@ async fn undo_with_one_member_forgotten() {
         drill.write_through(forgotten).await;
 
         drill.stop(first).await;
-        Tool::on(&drill, first, &["leave", "--undo"])
-            .changes_nothing()
-            .await;
+        Tool::on(&drill, first, &["leave", "--undo"]).changes_nothing().await;
         drill.spawn(first);
         drill.finish().await;
     }

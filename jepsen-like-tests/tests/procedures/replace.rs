@@ -25,11 +25,7 @@ async fn by_hand_with_each_step_out_of_order() {
         drill.stop(other).await;
         drill.spawn(other);
         drill.add(lost, via).await;
-        let again = drill
-            .cluster
-            .admin(via)
-            .add_member(vec![drill.peer_url(lost)], false)
-            .await;
+        let again = drill.cluster.admin(via).add_member(vec![drill.peer_url(lost)], false).await;
         assert!(again.is_err());
         drill.copy_in(lost, "own");
         drill.spawn(lost);
@@ -48,12 +44,7 @@ async fn by_hand_on_the_wrong_member_and_twice() {
         let [lost, via, wrong] = drill.shuffled();
         drill.stop(lost).await;
         let id = drill.listed(wrong, via).await.expect("a list").expect("a member");
-        drill
-            .cluster
-            .admin(via)
-            .remove_member(id)
-            .await
-            .expect_err("the quorum needs it");
+        drill.cluster.admin(via).remove_member(id).await.expect_err("the quorum needs it");
         for _ in 0..2 {
             drill.stop(lost).await;
             drill.replace(lost, via).await;
@@ -101,11 +92,7 @@ async fn self_heal_after_a_majority_has_lost_its_volumes() {
         drill.spawn_in_any_order(&[told, untold]).await;
         tokio::time::sleep(FOUNDING).await;
         for member in [told, untold] {
-            assert!(
-                !drill.log(member).contains("ready to serve"),
-                "{}",
-                drill.log(member)
-            );
+            assert!(!drill.log(member).contains("ready to serve"), "{}", drill.log(member));
         }
 
         drill.cluster.set_flags(survivor, &[FORCE]);

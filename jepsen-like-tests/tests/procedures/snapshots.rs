@@ -18,9 +18,7 @@ const NEW_TOKEN: &str = "--initial-cluster-token=restore-1";
 async fn save(drill: &mut Drill, file: &Path) -> i64 {
     let [writer, source, _] = drill.shuffled();
     let floor = drill.write_through(writer).await;
-    let channel = connect(drill.cluster.endpoint(source))
-        .await
-        .expect("the member runs");
+    let channel = connect(drill.cluster.endpoint(source)).await.expect("the member runs");
     let response = MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await;
     let (mut chunks, mut bytes) = (response.expect("a snapshot").into_inner(), Vec::new());
     while let Some(chunk) = chunks.message().await.expect("a chunk") {
@@ -39,22 +37,12 @@ fn restore(drill: &Drill, member: usize, named: usize, file: &Path, flags: &[&st
         format!("--initial-cluster={}", drill.initial_cluster()),
     ];
     let command = ["snapshot", "restore", file.to_str().expect("UTF-8")];
-    Tool::on(
-        drill,
-        member,
-        &[&command[..], &own.each_ref().map(String::as_str), flags].concat(),
-    )
+    Tool::on(drill, member, &[&command[..], &own.each_ref().map(String::as_str), flags].concat())
 }
 
 /// Returns the manual's restore of `file` on `member`, with the name and the URL of `named`.
 fn replacement(drill: &Drill, member: usize, named: usize, file: &Path, token: &str) -> Tool {
-    restore(
-        drill,
-        member,
-        named,
-        file,
-        &["--replace", token, "--new-revision=1000000000"],
-    )
+    restore(drill, member, named, file, &["--replace", token, "--new-revision=1000000000"])
 }
 
 /// Restores `file` without `--replace`. The command is sometimes killed and repeated, and then repeated once
@@ -150,11 +138,7 @@ async fn restore_with_the_old_token_and_one_member_forgotten() {
 
 /// Exports a stopped member to `file`, and returns the term and the index that the command prints.
 pub async fn export(drill: &Drill, member: usize, file: &Path) -> [u64; 2] {
-    let tool = Tool::on(
-        drill,
-        member,
-        &["snapshot", "export", file.to_str().expect("UTF-8")],
-    );
+    let tool = Tool::on(drill, member, &["snapshot", "export", file.to_str().expect("UTF-8")]);
     let output = tool.succeeds().await;
     tool.fails("already exists").await;
     ["term ", "index "].map(|name| tool::number_after(name, &output))

@@ -36,9 +36,7 @@ impl Tool {
 
     /// Requires that it succeeds, and returns its output.
     pub async fn succeeds(&self) -> String {
-        self.run()
-            .await
-            .unwrap_or_else(|error| panic!("{:?}: {error}", self.words))
+        self.run().await.unwrap_or_else(|error| panic!("{:?}: {error}", self.words))
     }
 
     /// Requires that it fails with `why`.
@@ -93,10 +91,7 @@ async fn outcome(mut command: Command) -> Result<String, String> {
 
 /// Returns the number that follows `name` in `text`.
 pub fn number_after(name: &str, text: &str) -> u64 {
-    let rest = text
-        .split_once(name)
-        .unwrap_or_else(|| panic!("no {name} in {text:?}"))
-        .1;
+    let rest = text.split_once(name).unwrap_or_else(|| panic!("no {name} in {text:?}")).1;
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().expect("a number")
 }

@@ -43,9 +43,7 @@ pub fn without_loss(history: &History, loss: Loss, fork: Fork) -> History {
         loss.floor
     );
     let lost = history.operations().into_iter().filter(|operation| {
-        let is_beyond = operation
-            .response()
-            .is_some_and(|response| response.header().revision > fork.kept);
+        let is_beyond = operation.response().is_some_and(|response| response.header().revision > fork.kept);
         operation.call < loss.resumed && (is_beyond || operation.call >= loss.stopped)
     });
     let lost: std::collections::HashSet<u64> = lost.map(|operation| operation.id).collect();
@@ -69,9 +67,7 @@ fn rewritten(history: &History, new: &impl Fn(&str, u64) -> Option<u64>) -> Hist
         rewrite(&mut value, new);
         serde_json::from_value(value).expect("only numbers have changed")
     });
-    History {
-        records: records.collect(),
-    }
+    History { records: records.collect() }
 }
 
 fn rewrite(value: &mut Value, new: &impl Fn(&str, u64) -> Option<u64>) {
@@ -94,10 +90,7 @@ pub fn assert_passes(history: &History, members: &[MemberSummary]) {
     // A restore from a snapshot continues the history under another cluster id.
     let history = rewritten(history, &|name, _| (name == "cluster_id").then_some(1));
     // Some procedures begin or end on etcd.
-    let limits = Limits {
-        allows_early_headers: true,
-        ..Limits::default()
-    };
+    let limits = Limits { allows_early_headers: true, ..Limits::default() };
     let reports = check::all(&Evidence::new(&history, members), &limits);
     for checker in CHECKERS {
         let report = reports.iter().find(|report| report.checker == checker);

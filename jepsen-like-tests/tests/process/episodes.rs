@@ -20,10 +20,7 @@ pub fn run() -> Result<()> {
     println!("{} ({})", server.version, server.binary.display());
     let with_network = network::enter_or_say();
     if std::env::var_os("KELSON_REQUIRE_ALL").is_some() {
-        ensure!(
-            with_network,
-            "KELSON_REQUIRE_ALL is set, and there are no namespaces"
-        );
+        ensure!(with_network, "KELSON_REQUIRE_ALL is set, and there are no namespaces");
     }
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("process");
     let mut campaign = Campaign::new(server, &directory, with_network, false)?;
@@ -39,10 +36,7 @@ pub fn run() -> Result<()> {
 
 /// Returns 25% of a full campaign's minimum coverage, for the kinds of faults in `plans`.
 fn demand(plans: &[Plan]) -> Demand {
-    let steps = plans
-        .iter()
-        .flat_map(|plan| &plan.tracks)
-        .flat_map(|track| &track.steps);
+    let steps = plans.iter().flat_map(|plan| &plan.tracks).flat_map(|track| &track.steps);
     let mut kinds: Vec<&str> = steps.map(|step| step.fault.kind()).collect();
     kinds.sort_unstable();
     kinds.dedup();

@@ -11,10 +11,7 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
 use super::{Count, play, setting};
 
-const SEEDS: Count = Count {
-    quick: 2,
-    thorough: 8,
-};
+const SEEDS: Count = Count { quick: 2, thorough: 8 };
 const FIRST_SEED: u64 = 400_000;
 
 /// Returns a plan with `fault` alone and little load besides the probes.
@@ -57,11 +54,7 @@ fn slow_fsyncs_leave_the_quorum_serving() {
 /// Only among five can a leader reach a follower and still lack a quorum.
 #[test]
 fn a_partial_partition_leaves_the_quorum_serving() {
-    run(FaultKind::PartialPartition, |plan| Plan {
-        members: 5,
-        clock_rates: vec![100; 5],
-        ..plan
-    });
+    run(FaultKind::PartialPartition, |plan| Plan { members: 5, clock_rates: vec![100; 5], ..plan });
 }
 
 #[test]
@@ -86,11 +79,7 @@ fn a_slow_apply_on_the_leader_stops_no_write_through_a_follower() {
 /// The log is short, so a snapshot replaces the entry.
 #[test]
 fn a_lost_member_change_blocks_no_read() {
-    run(FaultKind::LostMemberChange, |plan| Plan {
-        snapshot_count: 10,
-        catchup_entries: 1,
-        ..plan
-    });
+    run(FaultKind::LostMemberChange, |plan| Plan { snapshot_count: 10, catchup_entries: 1, ..plan });
 }
 
 /// A step that waits for its disk runs on another thread, and a streamed response on the blocking pool.
@@ -104,10 +93,7 @@ fn stalled_disks_and_streamed_responses_are_the_same_run_twice() {
             value_bytes: 20_000,
             keys: 20,
             client_pause: Duration::from_millis(20),
-            ..plan(
-                seed,
-                [FaultKind::SlowFsync, FaultKind::HungDisk][seed as usize % 2],
-            )
+            ..plan(seed, [FaultKind::SlowFsync, FaultKind::HungDisk][seed as usize % 2])
         };
         let (first, second) = (sim::run(&plan, false), sim::run(&plan, false));
         assert_eq!(first.trace, second.trace, "seed {seed} is not the same run twice");

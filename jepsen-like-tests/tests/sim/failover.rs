@@ -63,10 +63,7 @@ fn a_follower_on_the_small_side_of_a_partition_is_unable_as_soon_as_its_leader()
             }
             sleep(SECOND * 3 / 2).await;
             for _ in 0..100 {
-                assert_eq!(
-                    small_side.map(|member| cluster.inability(member)),
-                    [Some(NoLeader); 2]
-                );
+                assert_eq!(small_side.map(|member| cluster.inability(member)), [Some(NoLeader); 2]);
                 sleep(SECOND / 20).await;
             }
         },
@@ -87,9 +84,7 @@ fn a_follower_whose_disk_hangs_is_unable_only_once_it_falls_behind_and_still_ren
         sleep(SECOND * 3 / 2).await;
         assert_eq!(cluster.inability(follower), Some(StalledDisk));
         assert_is_sent_elsewhere(cluster, follower).await;
-        let longest_wait = cluster
-            .hold_leases([leader, follower], 1, 6, sleep(20 * SECOND))
-            .await;
+        let longest_wait = cluster.hold_leases([leader, follower], 1, 6, sleep(20 * SECOND)).await;
         assert!(longest_wait < 3 * SECOND, "{longest_wait:?}");
     });
 }

@@ -38,11 +38,7 @@ fn the_first_write_after_a_kill_waits_for_four_fsyncs() {
         cluster.kill(leader);
         let killed = Instant::now();
         cluster.put(leader % 3 + 1, "value").await;
-        assert!(
-            killed.elapsed() < 4 * fsync + Duration::from_millis(500),
-            "{:?}",
-            killed.elapsed()
-        );
+        assert!(killed.elapsed() < 4 * fsync + Duration::from_millis(500), "{:?}", killed.elapsed());
     });
 }
 
@@ -139,20 +135,14 @@ fn the_last_member_to_stop_waits_for_no_successor() {
             let (leader, began) = (cluster.leader().await, Instant::now());
             let followers_end = async {
                 sleep(Duration::from_millis(followers_end_ms)).await;
-                (1..=3)
-                    .filter(|member| *member != leader)
-                    .for_each(|member| cluster.kill(member));
+                (1..=3).filter(|member| *member != leader).for_each(|member| cluster.kill(member));
             };
             let leader_stops = async {
                 sleep(Duration::from_millis(leader_stops_ms)).await;
                 cluster.begin_shutdown(leader).await;
             };
             tokio::join!(biased; followers_end, leader_stops);
-            assert!(
-                began.elapsed() < Duration::from_millis(200),
-                "{:?}",
-                began.elapsed()
-            );
+            assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
         });
     }
 }
@@ -170,15 +160,10 @@ fn a_learner_is_promoted_only_once_it_has_applied_its_backlog() {
             cluster.delete_range(leader).await;
             sleep(Duration::from_secs(1)).await;
         }
-        assert_eq!(
-            cluster.promote(leader, 4).await,
-            Err(ChangeError::LearnerNotReady)
-        );
+        assert_eq!(cluster.promote(leader, 4).await, Err(ChangeError::LearnerNotReady));
         assert!(cluster.health(leader).narrow_links.is_empty());
         cluster.slow_down_calls(4, Duration::ZERO);
-        cluster
-            .until(|| cluster.status(4).applied == cluster.status(leader).applied)
-            .await;
+        cluster.until(|| cluster.status(4).applied == cluster.status(leader).applied).await;
         assert_eq!(cluster.promote(leader, 4).await, Ok(()));
     });
 }

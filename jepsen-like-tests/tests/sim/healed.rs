@@ -62,11 +62,7 @@ fn a_wrong_mtu_is_reported_until_it_is_repaired() {
             let old = cluster.leader().await;
             let followers = [old % 3 + 1, (old + 1) % 3 + 1];
             for follower in followers {
-                let (from, to) = if is_outbound {
-                    (old, follower)
-                } else {
-                    (follower, old)
-                };
+                let (from, to) = if is_outbound { (old, follower) } else { (follower, old) };
                 cluster.drop_large_segments(from, to, 1400);
             }
             let puts = futures::future::join_all(followers.map(|member| put_large(cluster, member)));
@@ -86,9 +82,7 @@ fn a_follower_whose_writes_arrive_again_stops_reporting_them() {
         let leader = cluster.leader().await;
         let follower = leader % 3 + 1;
         cluster.drop_large_segments_of(follower, 1400);
-        timeout(10 * SECOND, put_large(cluster, follower))
-            .await
-            .unwrap_err();
+        timeout(10 * SECOND, put_large(cluster, follower)).await.unwrap_err();
         assert_eq!(cluster.health(follower).cannot_forward_to, [leader]);
         cluster.heal();
         sleep(5 * SECOND).await;

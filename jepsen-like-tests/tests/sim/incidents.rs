@@ -12,10 +12,7 @@ use kelson_jepsen::sim::{self, Report};
 use super::regressions::delayed;
 use super::{Count, play, setting};
 
-const SEEDS: Count = Count {
-    quick: 2,
-    thorough: 6,
-};
+const SEEDS: Count = Count { quick: 2, thorough: 6 };
 const FIRST_SEED: u64 = 500_000;
 
 /// Runs `fault` alone for `seconds`, with little load besides the probes, and requires that every checker
@@ -47,28 +44,18 @@ fn run_seeds(seeds: Count, fault: FaultKind, seconds: u64, adjust: fn(Plan) -> P
 #[track_caller]
 fn assert_service_was_required(reports: &[Report]) {
     let checked: u64 = reports.iter().map(|report| report.checked_periods).sum();
-    assert!(
-        checked > 5 * reports.len() as u64,
-        "only {checked} periods were checked"
-    );
+    assert!(checked > 5 * reports.len() as u64, "only {checked} periods were checked");
 }
 
 #[track_caller]
 fn assert_leaders_changed(reports: &[Report]) {
     let changed = reports.iter().filter(|report| report.elections > 1).count();
-    assert!(
-        2 * changed > reports.len(),
-        "the leader changed in only {changed} runs"
-    );
+    assert!(2 * changed > reports.len(), "the leader changed in only {changed} runs");
 }
 
 /// Gives the plan fast disks, so that round trips make up most of the bound on a failover.
 fn with_fast_disks(plan: Plan) -> Plan {
-    Plan {
-        disk_latency: Duration::from_millis(1),
-        blocking_latency: Duration::ZERO,
-        ..plan
-    }
+    Plan { disk_latency: Duration::from_millis(1), blocking_latency: Duration::ZERO, ..plan }
 }
 
 #[test]
@@ -127,14 +114,6 @@ fn a_bare_quorum_elects_a_leader_after_faults_in_the_midst_of_an_election() {
 /// The thorough form has one seed for each fault, and three mixtures.
 #[test]
 fn repeated_faults_leave_the_cluster_available_and_stable() {
-    let seeds = Count {
-        quick: 3,
-        thorough: 14,
-    };
-    assert_leaders_changed(&run_seeds(
-        seeds,
-        FaultKind::Repeated,
-        60,
-        Plan::with_drawn_priorities,
-    ));
+    let seeds = Count { quick: 3, thorough: 14 };
+    assert_leaders_changed(&run_seeds(seeds, FaultKind::Repeated, 60, Plan::with_drawn_priorities));
 }

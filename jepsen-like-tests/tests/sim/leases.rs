@@ -22,10 +22,7 @@ fn a_lease_that_nobody_renews_ends_although_leaders_keep_dying() {
         let leader = cluster.leader().await;
         cluster.until(|| !cluster.has_leases(leader)).await;
         let lasted = granted.elapsed();
-        assert!(
-            (40 * SECOND..(40 + 3 * 7) * SECOND).contains(&lasted),
-            "{lasted:?}"
-        );
+        assert!((40 * SECOND..(40 + 3 * 7) * SECOND).contains(&lasted), "{lasted:?}");
     });
 }
 
@@ -77,9 +74,7 @@ fn five_thousand_holders_keep_their_leases_through_an_election_on_disks_with_fsy
     const TTL: i64 = 30;
     let adjust = |plan| Plan {
         // The default checkpoint interval.
-        seed: (0..)
-            .find(|seed| Plan::of(*seed, SECOND).lease_checkpoint_interval() > 60 * SECOND)
-            .unwrap(),
+        seed: (0..).find(|seed| Plan::of(*seed, SECOND).lease_checkpoint_interval() > 60 * SECOND).unwrap(),
         ..plan
     };
     Script::run_with(adjust, async |cluster| {
@@ -90,9 +85,7 @@ fn five_thousand_holders_keep_their_leases_through_an_election_on_disks_with_fsy
             cluster.kill(leader);
             sleep(50 * SECOND).await;
         };
-        let longest_wait = cluster
-            .hold_leases([leader, leader % 3 + 1], 5000, TTL, election)
-            .await;
+        let longest_wait = cluster.hold_leases([leader, leader % 3 + 1], 5000, TTL, election).await;
         assert!(longest_wait < TTL as u32 * SECOND, "{longest_wait:?}");
     });
 }

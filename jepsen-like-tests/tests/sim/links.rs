@@ -12,9 +12,7 @@ const KIB: u64 = 1024;
 /// Returns a value that compresses by a quarter at most.
 pub(super) fn value(bytes: u64, seed: u64) -> String {
     let mut random = Random::new(seed);
-    (0..bytes)
-        .map(|_| char::from(b'0' + random.below(64) as u8))
-        .collect()
+    (0..bytes).map(|_| char::from(b'0' + random.below(64) as u8)).collect()
 }
 
 #[test]
@@ -65,9 +63,7 @@ fn a_leader_stays_if_one_follower_cannot_forward_and_that_follower_says_so() {
         let leader = cluster.leader().await;
         let (term, follower) = (cluster.status(leader).term, leader % 3 + 1);
         cluster.drop_large_segments_of(follower, 1400);
-        timeout(Duration::from_secs(40), put_large(cluster, follower))
-            .await
-            .unwrap_err();
+        timeout(Duration::from_secs(40), put_large(cluster, follower)).await.unwrap_err();
         assert_eq!(cluster.health(follower).cannot_forward_to, [leader]);
         assert_eq!(cluster.status(leader).term, term);
     });
@@ -117,11 +113,7 @@ fn vote_checks_do_not_hide_a_connection_that_is_stalled_towards_the_leader() {
         let began = Instant::now();
         let work = futures::future::join(cluster.try_put(follower, &large), raise_limit);
         assert_eq!(beside_reads(cluster, leader, work).await.0, Ok(()));
-        assert!(
-            (3..5).contains(&began.elapsed().as_secs()),
-            "{:?}",
-            began.elapsed()
-        );
+        assert!((3..5).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
     });
 }
 
@@ -170,9 +162,7 @@ fn a_leader_stays_while_its_entries_pass_slowly_and_names_the_links() {
         let leader = cluster.leader().await;
         let term = cluster.status(leader).term;
         let followers: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
-        followers
-            .iter()
-            .for_each(|member| cluster.narrow_links_to(*member, 16 * KIB));
+        followers.iter().for_each(|member| cluster.narrow_links_to(*member, 16 * KIB));
         let value = value(512 * KIB, 1);
         cluster.try_put(leader, &value).await.unwrap_err();
         assert_eq!(cluster.health(leader).narrow_links, followers);
@@ -224,11 +214,7 @@ fn a_leader_stays_while_the_disks_of_all_followers_hang_and_blames_no_link() {
 #[test]
 fn a_follower_behind_a_narrow_link_leaves_the_log_bounded_and_catches_up() {
     const SEGMENT_BYTES: u64 = 256 * KIB;
-    let adjust = |plan| Plan {
-        wal_segment_bytes: SEGMENT_BYTES,
-        max_wals: 1,
-        ..plan
-    };
+    let adjust = |plan| Plan { wal_segment_bytes: SEGMENT_BYTES, max_wals: 1, ..plan };
     Script::run_with(adjust, async |cluster| {
         let leader = cluster.leader().await;
         let slow = leader % 3 + 1;
@@ -254,12 +240,7 @@ fn a_follower_behind_a_narrow_link_leaves_the_log_bounded_and_catches_up() {
 #[test]
 fn a_leader_gives_way_if_the_quorum_needs_a_stuck_snapshot_and_stays_for_a_slow_one() {
     for is_stuck in [true, false] {
-        let adjust = |plan| Plan {
-            members: 5,
-            snapshot_count: 10,
-            catchup_entries: 1,
-            ..plan
-        };
+        let adjust = |plan| Plan { members: 5, snapshot_count: 10, catchup_entries: 1, ..plan };
         Script::run_with(adjust, async |cluster| {
             let leader = cluster.leader().await;
             let followers: Vec<u64> = (1..=5).filter(|member| *member != leader).collect();
@@ -279,16 +260,9 @@ fn a_leader_gives_way_if_the_quorum_needs_a_stuck_snapshot_and_stays_for_a_slow_
             }
             cluster.start(behind).await;
             let began = Instant::now();
-            timeout(Duration::from_secs(50), put_large(cluster, followers[3]))
-                .await
-                .unwrap();
+            timeout(Duration::from_secs(50), put_large(cluster, followers[3])).await.unwrap();
             assert_eq!(cluster.status(leader).term > term, is_stuck);
-            assert_eq!(
-                began.elapsed() < Duration::from_secs(15),
-                is_stuck,
-                "{:?}",
-                began.elapsed()
-            );
+            assert_eq!(began.elapsed() < Duration::from_secs(15), is_stuck, "{:?}", began.elapsed());
         });
     }
 }

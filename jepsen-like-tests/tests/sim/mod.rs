@@ -37,29 +37,17 @@ mod timers;
 mod walkthroughs;
 
 /// Seeds that are drawn at random.
-const SEEDS: Count = Count {
-    quick: 3,
-    thorough: 8,
-};
+const SEEDS: Count = Count { quick: 3, thorough: 8 };
 /// Virtual time of each seed, by default.
 const DURATION: Duration = Duration::from_secs(30);
 /// Very short seeds.
-const MICRO_SEEDS: Count = Count {
-    quick: 16,
-    thorough: 50,
-};
+const MICRO_SEEDS: Count = Count { quick: 16, thorough: 50 };
 /// Virtual time of each of them, before the faults end and the members have to agree.
 const MICRO_DURATION: Duration = Duration::from_secs(2);
 /// Seeds that look for stale reads at new leaders. They are the most expensive ones.
-const READ_SEEDS: Count = Count {
-    quick: 1,
-    thorough: 6,
-};
+const READ_SEEDS: Count = Count { quick: 1, thorough: 6 };
 /// Seeds played twice.
-const SEEDS_TWICE: Count = Count {
-    quick: 2,
-    thorough: 5,
-};
+const SEEDS_TWICE: Count = Count { quick: 2, thorough: 5 };
 
 /// The number of seeds that a test plays.
 #[derive(Clone, Copy)]
@@ -72,11 +60,7 @@ struct Count {
 
 impl Count {
     fn get(self) -> u64 {
-        if setting("KELSON_THOROUGH", 0) == 0 {
-            self.quick
-        } else {
-            self.thorough
-        }
+        if setting("KELSON_THOROUGH", 0) == 0 { self.quick } else { self.thorough }
     }
 }
 
@@ -164,10 +148,8 @@ fn assert_no_violation(first: u64, count: u64, seconds: u64) -> u64 {
 fn a_seed_is_the_same_run_twice() {
     let count = setting("KELSON_SIM_TWICE", SEEDS_TWICE.get());
     let reports = play(100_000..100_000 + count, |seed| {
-        let plan = Plan::of(seed, DURATION / 2)
-            .with_drawn_replicas()
-            .with_drawn_timers()
-            .with_drawn_page_cache();
+        let plan =
+            Plan::of(seed, DURATION / 2).with_drawn_replicas().with_drawn_timers().with_drawn_page_cache();
         let first = sim::run(&plan, false);
         let second = sim::run(&plan, false);
         assert_eq!(first.trace, second.trace, "seed {seed} is not the same run twice");
@@ -191,11 +173,7 @@ fn reads_at_new_leaders_see_what_the_old_one_acknowledged() {
             clock_rates: vec![100; 3],
             faults: BTreeSet::from([FaultKind::Kill]),
             fault_every: Duration::from_secs(1),
-            links: LinkQuality {
-                delay: Duration::from_millis(1),
-                jitter: Duration::from_millis(5),
-                loss: 0,
-            },
+            links: LinkQuality { delay: Duration::from_millis(1), jitter: Duration::from_millis(5), loss: 0 },
             disk_latency: Duration::from_millis(40),
             election_timeout: Duration::from_millis(500),
             clients: 8,

@@ -20,10 +20,7 @@ async fn assert_not_misled(cluster: &Script, member: u64, seen: u64) {
     assert_eq!(cluster.get(member).await.as_deref(), Ok("kept"));
     let node = cluster.node(member).expect("the member runs");
     let missed = node.reader().history(seen + 1, 1024);
-    assert!(
-        matches!(missed, Err(ReadError::Rejected(Rejected::Compacted))),
-        "{missed:?}"
-    );
+    assert!(matches!(missed, Err(ReadError::Rejected(Rejected::Compacted))), "{missed:?}");
     cluster.put(member, "kept").await;
     assert!(cluster.revision(member) > seen);
 }

@@ -9,11 +9,7 @@ use kelson_jepsen::sim::plan::{FaultKind, Plan};
 
 /// Links that lose nothing; both times in milliseconds.
 pub fn delayed(delay: u64, jitter: u64) -> LinkQuality {
-    LinkQuality {
-        delay: Duration::from_millis(delay),
-        jitter: Duration::from_millis(jitter),
-        loss: 0,
-    }
+    LinkQuality { delay: Duration::from_millis(delay), jitter: Duration::from_millis(jitter), loss: 0 }
 }
 
 /// A cluster of three that nobody harms, with clients that ask for everything but leases.
@@ -53,10 +49,7 @@ fn heartbeats_get_through_when_a_connection_takes_longer_than_their_interval() {
 #[test]
 fn reads_wait_while_a_leader_hands_over() {
     let (ended, end) = std::sync::mpsc::channel();
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a test must not hang with what it tests"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "a test must not hang with what it tests")]
     std::thread::spawn(move || {
         let links = delayed(1, 1);
         let plan = Plan {
@@ -67,9 +60,7 @@ fn reads_wait_while_a_leader_hands_over() {
         };
         ended.send(sim::run(&plan, false)).expect("the test waits");
     });
-    let report = end
-        .recv_timeout(Duration::from_secs(300))
-        .expect("the simulation ends");
+    let report = end.recv_timeout(Duration::from_secs(300)).expect("the simulation ends");
     assert_eq!(report.violation, None);
     assert!(report.elections > 10, "{} elections", report.elections);
 }
@@ -97,10 +88,7 @@ fn a_leader_is_named_with_its_own_term() {
 #[test]
 fn a_leader_is_elected_over_links_almost_as_slow_as_heartbeats_allow() {
     let links = delayed(49, 5);
-    let plan = Plan {
-        disk_latency: Duration::from_millis(100),
-        ..calm(links)
-    };
+    let plan = Plan { disk_latency: Duration::from_millis(100), ..calm(links) };
     let report = sim::run(&plan, false);
     assert_eq!(report.violation, None);
     assert!(report.operations.0 > 0, "nobody was answered");

@@ -24,9 +24,7 @@ fn members_that_were_forced_out_form_no_cluster_while_the_survivor_is_down() {
         cluster.say("nobody can tell them again, and they would be a quorum of the old cluster");
         cluster.kill(survivor);
         for _ in 0..3 {
-            former
-                .into_iter()
-                .for_each(|member| cluster.start_removed(member));
+            former.into_iter().for_each(|member| cluster.start_removed(member));
             sleep(Duration::from_secs(5)).await;
             assert!(!former.into_iter().any(|member| cluster.is_alive(member)));
         }

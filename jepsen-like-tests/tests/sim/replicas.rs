@@ -11,14 +11,7 @@ const VOTERS: [u64; 3] = [1, 2, 3];
 const REPLICAS: [u64; 2] = [4, 5];
 
 fn run(steps: impl AsyncFnOnce(&Script)) {
-    Script::run_with(
-        |plan| Plan {
-            replicas: 2,
-            blocking_latency: Duration::ZERO,
-            ..plan
-        },
-        steps,
-    );
+    Script::run_with(|plan| Plan { replicas: 2, blocking_latency: Duration::ZERO, ..plan }, steps);
 }
 
 #[test]
@@ -36,10 +29,7 @@ fn a_deposed_leader_that_reaches_only_replicas_confirms_no_read() {
         cluster.put(new, "new").await;
 
         cluster.say("three of the five members still follow the old leader");
-        assert_eq!(
-            [old, replica, other].map(|member| cluster.status(member).leader),
-            [old; 3]
-        );
+        assert_eq!([old, replica, other].map(|member| cluster.status(member).leader), [old; 3]);
         let outcomes =
             tokio::join!(biased; cluster.get(old), cluster.get(replica), cluster.try_put(other, "new"));
         assert!(matches!(outcomes, (Err(_), Err(_), Err(_))), "{outcomes:?}");

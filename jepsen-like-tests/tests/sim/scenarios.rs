@@ -10,10 +10,7 @@ use kelson_jepsen::sim::{self, Report};
 use super::regressions::{calm, delayed};
 use super::{Count, play};
 
-const SEEDS: Count = Count {
-    quick: 2,
-    thorough: 6,
-};
+const SEEDS: Count = Count { quick: 2, thorough: 6 };
 
 /// Runs three and five members under `fault` alone, and requires that every checker passes.
 fn run(fault: FaultKind, every: Duration, adjust: fn(Plan) -> Plan) -> Vec<Report> {
@@ -45,49 +42,29 @@ fn elections(reports: &[Report]) -> u64 {
 /// Returns the longest time from the start to the end of the faults in which no put succeeded.
 fn longest_write_gap(report: &Report) -> Duration {
     let operations = report.history.operations();
-    let puts = operations
-        .iter()
-        .filter(|operation| matches!(operation.request, Request::Put(_)));
-    let mut times: Vec<u64> = puts
-        .filter(|put| put.response().is_some())
-        .map(|put| put.ret)
-        .collect();
+    let puts = operations.iter().filter(|operation| matches!(operation.request, Request::Put(_)));
+    let mut times: Vec<u64> = puts.filter(|put| put.response().is_some()).map(|put| put.ret).collect();
     times.extend([0, 40_000_000_000]);
     times.sort_unstable();
-    Duration::from_nanos(
-        times
-            .windows(2)
-            .map(|pair| pair[1] - pair[0])
-            .max()
-            .unwrap_or_default(),
-    )
+    Duration::from_nanos(times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default())
 }
 
 #[test]
 fn lost_disks_lose_no_write_when_wiped() {
     let reports = run(FaultKind::WipeDisk, Duration::from_secs(8), |plan| plan);
-    assert!(
-        elections(&reports) > 2 * SEEDS.get(),
-        "the fault hardly took effect"
-    );
+    assert!(elections(&reports) > 2 * SEEDS.get(), "the fault hardly took effect");
 }
 
 #[test]
 fn lost_disks_lose_no_write_when_reverted() {
     let reports = run(FaultKind::RevertDisk, Duration::from_secs(8), |plan| plan);
-    assert!(
-        elections(&reports) > 2 * SEEDS.get(),
-        "the fault hardly took effect"
-    );
+    assert!(elections(&reports) > 2 * SEEDS.get(), "the fault hardly took effect");
 }
 
 #[test]
 fn held_responses_confirm_no_read_on_a_deposed_leader() {
     let reports = run(FaultKind::HeldResponses, Duration::from_secs(4), |plan| plan);
-    assert!(
-        elections(&reports) > 4 * SEEDS.get(),
-        "the fault hardly took effect"
-    );
+    assert!(elections(&reports) > 4 * SEEDS.get(), "the fault hardly took effect");
 }
 
 #[test]
@@ -124,10 +101,7 @@ fn long_links_serve_reads_and_writes_under_one_leader() {
             let report = sim::run(&plan, false);
             assert_eq!(report.violation, None, "{members} members, {one_way} ms");
             let gap = longest_write_gap(&report);
-            assert!(
-                gap < Duration::from_secs(15),
-                "{members} members, {one_way} ms: no write for {gap:?}"
-            );
+            assert!(gap < Duration::from_secs(15), "{members} members, {one_way} ms: no write for {gap:?}");
             assert_eq!(report.elections, 1, "{members} members, {one_way} ms");
         }
     }
@@ -136,22 +110,14 @@ fn long_links_serve_reads_and_writes_under_one_leader() {
 /// A follower behind a dead replication or forwarding connection lets its clients' calls time out.
 #[test]
 fn silent_connections_are_replaced_before_a_call_times_out() {
-    let reports = run(FaultKind::SilentConnections, Duration::from_secs(10), |plan| {
-        Plan { ..plan }
-    });
+    let reports = run(FaultKind::SilentConnections, Duration::from_secs(10), |plan| Plan { ..plan });
     for report in &reports {
         // The end of the load cancels one call of each of the three clients.
-        assert!(
-            report.operations.2 <= 3,
-            "{} calls have no outcome",
-            report.operations.2
-        );
+        assert!(report.operations.2 <= 3, "{} calls have no outcome", report.operations.2);
     }
     let operations = reports.iter().flat_map(|report| report.history.operations());
     let returned = operations.filter(|operation| !operation.is_unknown());
-    let slowest = returned
-        .map(|operation| Duration::from_nanos(operation.ret - operation.call))
-        .max();
+    let slowest = returned.map(|operation| Duration::from_nanos(operation.ret - operation.call)).max();
     assert!(slowest > Some(Duration::from_secs(2)), "the fault took no effect");
     assert!(slowest < Some(Duration::from_secs(7)), "a call took {slowest:?}");
 }
@@ -165,26 +131,15 @@ fn member_changes_grow_one_member_to_five_and_back() {
         client_pause: Duration::from_millis(400),
         ..plan
     });
-    let cycles = reports
-        .iter()
-        .filter(|report| report.changes.sizes.starts_with(&[1, 2, 3, 4, 5, 4, 3, 2, 1]));
-    assert!(
-        cycles.count() as u64 > SEEDS.get() / 2,
-        "the operator got little done"
-    );
+    let cycles =
+        reports.iter().filter(|report| report.changes.sizes.starts_with(&[1, 2, 3, 4, 5, 4, 3, 2, 1]));
+    assert!(cycles.count() as u64 > SEEDS.get() / 2, "the operator got little done");
     assert!(elections(&reports) > 4 * SEEDS.get(), "the leader hardly changed");
     // Only builds with debug assertions count these.
     if cfg!(debug_assertions) {
         let reached = kelson_storage::instrument::coverage::counts();
-        let missed: Vec<_> = reached
-            .filter(|(_, count)| *count == 0)
-            .map(|(mark, _)| mark)
-            .collect();
-        for mark in [
-            "joining_voter_promoted",
-            "membership_truncated",
-            "removed_leader_handed_over",
-        ] {
+        let missed: Vec<_> = reached.filter(|(_, count)| *count == 0).map(|(mark, _)| mark).collect();
+        for mark in ["joining_voter_promoted", "membership_truncated", "removed_leader_handed_over"] {
             assert!(!missed.contains(&mark), "{mark} was never reached");
         }
     }
@@ -199,9 +154,7 @@ fn permission_changes_take_effect_everywhere_under_power_cuts_and_partitions() {
         plan
     };
     let reports = run(FaultKind::PermissionChange, Duration::from_secs(4), with_faults);
-    let changes = reports
-        .iter()
-        .filter_map(|report| report.faults.get(&FaultKind::PermissionChange));
+    let changes = reports.iter().filter_map(|report| report.faults.get(&FaultKind::PermissionChange));
     assert!(changes.sum::<u64>() > 10 * SEEDS.get());
     assert!(reports.iter().any(|report| report.coverage.snapshot_installs > 0));
 }

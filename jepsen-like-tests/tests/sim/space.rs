@@ -6,10 +6,7 @@ use kelson_jepsen::sim::space::{self, AMPLE_MIB, Report, SUPPORTED_MIB, Setup};
 
 use super::{Count, play, setting};
 
-const SEEDS: Count = Count {
-    quick: 2,
-    thorough: 4,
-};
+const SEEDS: Count = Count { quick: 2, thorough: 4 };
 
 fn run(disk_mib: [u64; 3], adjust: impl FnOnce(&mut Setup)) -> Report {
     let mut setup = Setup {
@@ -50,14 +47,7 @@ fn no_member_stops_on_a_supported_disk_and_none_loses_a_write() {
 #[test]
 fn with_enough_space_slow_lists_and_snapshots_finish() {
     let report = run([AMPLE_MIB; 3], slow_readers);
-    assert_eq!(
-        (
-            report.failed_lists,
-            report.failed_snapshots,
-            report.refused_writes
-        ),
-        (0, 0, 0)
-    );
+    assert_eq!((report.failed_lists, report.failed_snapshots, report.refused_writes), (0, 0, 0));
 }
 
 #[test]
@@ -83,9 +73,7 @@ fn one_small_disk_costs_the_others_neither_history_nor_writes() {
 
 #[test]
 fn history_goes_for_one_small_disk_while_another_voter_needs_a_snapshot() {
-    let report = run([24, 24, 16], |setup| {
-        (setup.seed, setup.has_slow_follower) = (3, true)
-    });
+    let report = run([24, 24, 16], |setup| (setup.seed, setup.has_slow_follower) = (3, true));
     assert_eq!(report.deaths, 1, "only the slow follower was restarted");
 }
 
@@ -126,9 +114,8 @@ fn history_goes_for_the_disks_of_a_quorum() {
 
 #[test]
 fn without_the_flag_a_burst_raises_the_alarm_and_a_compaction_clears_it() {
-    let report = run([16; 3], |setup| {
-        (setup.compacts_near_quota, setup.write_pause) = (false, Duration::ZERO)
-    });
+    let report =
+        run([16; 3], |setup| (setup.compacts_near_quota, setup.write_pause) = (false, Duration::ZERO));
     assert!(!report.has_compacted && report.refused_writes > 0);
 }
 

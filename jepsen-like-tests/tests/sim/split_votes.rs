@@ -27,11 +27,7 @@ async fn elect_after_stall(cluster: &Script, leader: u64, survivors: &[u64], apa
     }
     let successor = cluster.leader_other_than(leader).await;
     cluster.put(successor, "elected").await;
-    assert_eq!(
-        cluster.status(successor).term,
-        term + 1,
-        "{survivors:?}, {apart:?} apart"
-    );
+    assert_eq!(cluster.status(successor).term, term + 1, "{survivors:?}, {apart:?} apart");
     successor
 }
 
@@ -66,9 +62,7 @@ fn stalled_survivors_elect_a_leader_in_one_term() {
 #[test]
 fn the_higher_priority_wins_a_tie() {
     let adjust = |plan| Plan {
-        priorities: [2, 0, 1]
-            .map(|priority| LeaderPriority::new(priority).unwrap())
-            .into(),
+        priorities: [2, 0, 1].map(|priority| LeaderPriority::new(priority).unwrap()).into(),
         ..plan
     };
     Script::run_with(adjust, async |cluster| {

@@ -9,10 +9,7 @@ use tokio::time::sleep;
 /// Runs `steps` on a cluster whose member 1 has an election timeout of `seconds`, and a tenth of that as its
 /// heartbeat interval. The others have the default timers. Member `leader` leads.
 fn run(seconds: u64, leader: u64, steps: impl AsyncFnOnce(&Script)) {
-    let adjust = |plan| Plan {
-        clock_rates: vec![100 / seconds, 100, 100],
-        ..plan
-    };
+    let adjust = |plan| Plan { clock_rates: vec![100 / seconds, 100, 100], ..plan };
     Script::run_with(adjust, async |cluster| {
         let first = cluster.leader().await;
         cluster.put(1, "joined").await;

@@ -66,10 +66,7 @@ fn a_promotion() {
 
         cluster.say("it is not running, so as a voter it would only make the quorum harder to reach");
         let refused = cluster.promote(leader, 4).await;
-        assert!(
-            matches!(refused, Err(ChangeError::LearnerNotReady)),
-            "{refused:?}"
-        );
+        assert!(matches!(refused, Err(ChangeError::LearnerNotReady)), "{refused:?}");
 
         cluster.say("it starts, and receives the log");
         cluster.start_joiner(4).await;

@@ -28,11 +28,7 @@ fn id(term: u64, index: u64) -> Option<LogId> {
 }
 
 fn vote(term: u64) -> Option<Vote> {
-    Some(Vote {
-        term,
-        node: 2,
-        committed: true,
-    })
+    Some(Vote { term, node: 2, committed: true })
 }
 
 fn urls() -> Vec<String> {
@@ -40,29 +36,15 @@ fn urls() -> Vec<String> {
 }
 
 fn incarnations() -> Vec<Incarnation> {
-    vec![Incarnation {
-        number: 3,
-        nonce: 4,
-        start: id(5, 6),
-    }]
+    vec![Incarnation { number: 3, nonce: 4, start: id(5, 6) }]
 }
 
 fn sightings() -> Vec<Sighting> {
-    vec![Sighting {
-        member: 7,
-        number: 8,
-        nonce: 9,
-        progress: id(10, 11),
-    }]
+    vec![Sighting { member: 7, number: 8, nonce: 9, progress: id(10, 11) }]
 }
 
 fn history() -> Option<HistoryReport> {
-    Some(HistoryReport {
-        id: 12,
-        began_empty: true,
-        has_quorum: true,
-        lists_receiver: true,
-    })
+    Some(HistoryReport { id: 12, began_empty: true, has_quorum: true, lists_receiver: true })
 }
 
 fn health() -> Option<HealthReport> {
@@ -178,22 +160,12 @@ fn the_handshake_and_the_reports_keep_their_bytes() {
             health: zero_health(),
             history: Some(HistoryReport::default()),
             bulletin: Some(Bytes::new()),
-            serving: Some(ServingReport {
-                resumes_from: Some(0),
-                ..Default::default()
-            }),
+            serving: Some(ServingReport { resumes_from: Some(0), ..Default::default() }),
             ..Default::default()
         },
     );
     assert_bytes("StateHashRequest", &StateHashRequest { index: 1, formula: 2 });
-    assert_bytes(
-        "StateHashReply",
-        &StateHashReply {
-            known: true,
-            term: 2,
-            hash: 3,
-        },
-    );
+    assert_bytes("StateHashReply", &StateHashReply { known: true, term: 2, hash: 3 });
 }
 
 #[test]
@@ -203,10 +175,7 @@ fn elections_and_replication_keep_their_bytes() {
         &AppendRequest {
             vote: vote(1),
             previous: id(2, 3),
-            entries: vec![Entry {
-                id: id(4, 5),
-                payload: "payload".into(),
-            }],
+            entries: vec![Entry { id: id(4, 5), payload: "payload".into() }],
             commit: id(6, 7),
             quiet: true,
         },
@@ -223,44 +192,19 @@ fn elections_and_replication_keep_their_bytes() {
         "AppendReply/conflict",
         &AppendReply {
             outcome: id(1, 2).map(Outcome::Conflict),
-            log: Some(FollowerLog {
-                last: id(3, 4),
-                committed: id(5, 6),
-            }),
+            log: Some(FollowerLog { last: id(3, 4), committed: id(5, 6) }),
             has_watchers: false,
         },
     );
     assert_bytes(
         "AppendReply/higher-vote",
-        &AppendReply {
-            outcome: vote(1).map(Outcome::HigherVote),
-            ..Default::default()
-        },
+        &AppendReply { outcome: vote(1).map(Outcome::HigherVote), ..Default::default() },
     );
-    assert_bytes(
-        "VoteRequest",
-        &VoteRequest {
-            vote: vote(1),
-            last: id(2, 3),
-            leadership_transfer: true,
-        },
-    );
-    assert_bytes(
-        "VoteReply",
-        &VoteReply {
-            vote: vote(1),
-            last: id(2, 3),
-            granted: true,
-        },
-    );
+    assert_bytes("VoteRequest", &VoteRequest { vote: vote(1), last: id(2, 3), leadership_transfer: true });
+    assert_bytes("VoteReply", &VoteReply { vote: vote(1), last: id(2, 3), granted: true });
     assert_bytes(
         "TransferRequest",
-        &TransferRequest {
-            from: vote(1),
-            to: 2,
-            last: id(3, 4),
-            reason: Some(0),
-        },
+        &TransferRequest { from: vote(1), to: 2, last: id(3, 4), reason: Some(0) },
     );
     assert_bytes(
         "TransferReply",
@@ -282,61 +226,20 @@ fn elections_and_replication_keep_their_bytes() {
             bytes: 16,
         },
     );
-    assert_bytes(
-        "SnapshotReply",
-        &SnapshotReply {
-            vote: vote(1),
-            error: "full".into(),
-        },
-    );
+    assert_bytes("SnapshotReply", &SnapshotReply { vote: vote(1), error: "full".into() });
 }
 
 #[test]
 fn requests_to_the_leader_keep_their_bytes() {
-    assert_bytes(
-        "Forward",
-        &Forward {
-            proposals: vec!["one".into(), "two".into()],
-        },
-    );
-    assert_bytes(
-        "ReadIndexRequest",
-        &ReadIndexRequest {
-            token: 1,
-            vote: vote(2),
-        },
-    );
-    assert_bytes(
-        "ReadIndexReply",
-        &ReadIndexReply {
-            token: 1,
-            confirmed: true,
-            index: id(3, 4),
-        },
-    );
+    assert_bytes("Forward", &Forward { proposals: vec!["one".into(), "two".into()] });
+    assert_bytes("ReadIndexRequest", &ReadIndexRequest { token: 1, vote: vote(2) });
+    assert_bytes("ReadIndexReply", &ReadIndexReply { token: 1, confirmed: true, index: id(3, 4) });
     assert_bytes("VoteCheck", &VoteCheck { round: 1 });
-    assert_bytes(
-        "VoteCheckReply",
-        &VoteCheckReply {
-            round: 1,
-            vote: vote(2),
-        },
-    );
-    assert_bytes(
-        "LeaderRequest",
-        &LeaderRequest {
-            token: 1,
-            body: "body".into(),
-        },
-    );
+    assert_bytes("VoteCheckReply", &VoteCheckReply { round: 1, vote: vote(2) });
+    assert_bytes("LeaderRequest", &LeaderRequest { token: 1, body: "body".into() });
     assert_bytes(
         "LeaderReply",
-        &LeaderReply {
-            token: 1,
-            body: "body".into(),
-            refusal: "no".into(),
-            not_leader: true,
-        },
+        &LeaderReply { token: 1, body: "body".into(), refusal: "no".into(), not_leader: true },
     );
     assert_bytes(
         "ChangeRequest",
@@ -351,15 +254,7 @@ fn requests_to_the_leader_keep_their_bytes() {
             cluster_id: 8,
         },
     );
-    assert_bytes(
-        "ChangeReply",
-        &ChangeReply {
-            index: 1,
-            not_leader: true,
-            error: 3,
-            detail: "why".into(),
-        },
-    );
+    assert_bytes("ChangeReply", &ChangeReply { index: 1, not_leader: true, error: 3, detail: "why".into() });
 }
 
 #[test]
@@ -386,12 +281,7 @@ fn joining_and_adoption_keep_their_bytes() {
             lacks_room: false,
         },
     );
-    assert_bytes(
-        "AdoptionRequest",
-        &AdoptionRequest {
-            entries_after: Some(0),
-        },
-    );
+    assert_bytes("AdoptionRequest", &AdoptionRequest { entries_after: Some(0) });
     assert_bytes(
         "AdoptionReply",
         &AdoptionReply {
@@ -438,8 +328,5 @@ fn stored_messages_keep_their_bytes() {
 fn a_reserved_field_is_skipped() {
     let [with, without] = ["AppendReply/commit-index", "AppendReply/conflict"].map(recorded);
     assert_ne!(with, without);
-    assert_eq!(
-        AppendReply::decode(with).unwrap(),
-        AppendReply::decode(without).unwrap()
-    );
+    assert_eq!(AppendReply::decode(with).unwrap(), AppendReply::decode(without).unwrap());
 }

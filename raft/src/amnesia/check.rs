@@ -111,13 +111,7 @@ impl AmnesiaGuard {
 
     /// Gathers the facts that a verdict on `exchange` needs.
     fn compare(&self, exchange: Exchange<'_>) -> Meeting {
-        let Exchange {
-            peer,
-            report,
-            own,
-            theirs,
-            ..
-        } = exchange;
+        let Exchange { peer, report, own, theirs, .. } = exchange;
         Meeting {
             own: Side {
                 history: own,
@@ -172,10 +166,7 @@ impl AmnesiaGuard {
     fn is_contradicted_by(&self, report: &peer::IncarnationReport, may_be_void: bool) -> bool {
         let is_wiped = report.receiver_published && self.is_empty();
         let own = self.own_report();
-        let mut sightings = report
-            .sightings
-            .iter()
-            .filter(|seen| seen.member == self.parts.id);
+        let mut sightings = report.sightings.iter().filter(|seen| seen.member == self.parts.id);
         is_wiped
             || sightings
                 .any(|seen| !(may_be_void && is_void(seen, &own)) && contradicts(&self.incarnations, seen))

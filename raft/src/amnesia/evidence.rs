@@ -24,18 +24,12 @@ pub(super) const NO_PROGRESS: LogPosition = LogPosition { term: 0, index: 0 };
 
 /// Decodes a progress field, where absent means [`NO_PROGRESS`].
 pub(super) fn progress_of(message: Option<peer::LogId>) -> LogPosition {
-    message.map_or(NO_PROGRESS, |id| LogPosition {
-        term: id.term,
-        index: id.index,
-    })
+    message.map_or(NO_PROGRESS, |id| LogPosition { term: id.term, index: id.index })
 }
 
 /// Encodes a progress field.
 pub(super) fn progress_message(progress: LogPosition) -> Option<peer::LogId> {
-    Some(peer::LogId {
-        term: progress.term,
-        index: progress.index,
-    })
+    Some(peer::LogId { term: progress.term, index: progress.index })
 }
 
 /// Whether `sighting` proves that the data directory with these `incarnations` (oldest first) has lost state.
@@ -157,32 +151,18 @@ mod tests {
 
     /// Builds incarnations from `(number, nonce, index at startup)`.
     fn incarnations(runs: &[(u64, u64, u64)]) -> Vec<peer::Incarnation> {
-        let run = |&(number, nonce, index)| peer::Incarnation {
-            number,
-            nonce,
-            start: progress(index),
-        };
+        let run = |&(number, nonce, index)| peer::Incarnation { number, nonce, start: progress(index) };
         runs.iter().map(run).collect()
     }
 
     fn seen(number: u64, nonce: u64, index: u64) -> peer::Sighting {
-        peer::Sighting {
-            member: 7,
-            number,
-            nonce,
-            progress: progress(index),
-        }
+        peer::Sighting { member: 7, number, nonce, progress: progress(index) }
     }
 
     #[test]
     fn an_intact_directory_fits_every_sighting_of_it() {
         let own = incarnations(&[(3, 33, 10), (4, 44, 20), (7, 77, 30)]);
-        for sighting in [
-            seen(1, 11, 10),
-            seen(3, 33, 20),
-            seen(4, 44, 25),
-            seen(7, 77, 999),
-        ] {
+        for sighting in [seen(1, 11, 10), seen(3, 33, 20), seen(4, 44, 25), seen(7, 77, 999)] {
             assert!(!contradicts(&own, &sighting), "{sighting:?}");
         }
     }
@@ -194,19 +174,10 @@ mod tests {
             ("wiped", incarnations(&[(1, 91, 0)])),
             ("wiped and restarted often", incarnations(&[(70, 91, 0)])),
             ("copied before run 4", incarnations(&[(3, 33, 10), (4, 94, 25)])),
-            (
-                "the same, restarted",
-                incarnations(&[(3, 33, 10), (4, 94, 25), (5, 95, 25)]),
-            ),
-            (
-                "the same, after a rollback",
-                incarnations(&[(3, 33, 10), (5, 95, 25)]),
-            ),
+            ("the same, restarted", incarnations(&[(3, 33, 10), (4, 94, 25), (5, 95, 25)])),
+            ("the same, after a rollback", incarnations(&[(3, 33, 10), (5, 95, 25)])),
             ("copied during run 4", incarnations(&[(4, 44, 20), (5, 95, 24)])),
-            (
-                "the same, caught up since",
-                incarnations(&[(4, 44, 20), (5, 95, 24), (6, 96, 99)]),
-            ),
+            ("the same, caught up since", incarnations(&[(4, 44, 20), (5, 95, 24), (6, 96, 99)])),
             ("no history", incarnations(&[])),
         ] {
             assert!(contradicts(&own, &sighting), "{why}");
@@ -216,10 +187,7 @@ mod tests {
     #[test]
     fn a_sighting_after_a_restore_replaces_one_with_a_higher_number() {
         let restored = peer::Sighting {
-            progress: progress_message(LogPosition {
-                term: restore::term_after(1, 0),
-                index: 0,
-            }),
+            progress: progress_message(LogPosition { term: restore::term_after(1, 0), index: 0 }),
             ..seen(2, 22, 0)
         };
         let mut sightings = Sightings::default();
@@ -239,10 +207,7 @@ mod tests {
         }
         assert_eq!(sightings.of(7), Some(&seen(4, 44, 26)));
         for member in 100..1000 {
-            sightings.merge(peer::Sighting {
-                member,
-                ..seen(1, 1, 1)
-            });
+            sightings.merge(peer::Sighting { member, ..seen(1, 1, 1) });
         }
         assert_eq!(sightings.to_vec().len(), SIGHTINGS_MAX);
         assert_eq!(sightings.merge(seen(5, 55, 26)), Merged::Incarnation);

@@ -97,17 +97,8 @@ mod tests {
     fn content() -> peer::IncarnationFile {
         let progress = Some(peer::LogId { term: 2, index: 9 });
         peer::IncarnationFile {
-            own: vec![peer::Incarnation {
-                number: 3,
-                nonce: 4,
-                start: progress,
-            }],
-            sightings: vec![peer::Sighting {
-                member: 5,
-                number: 6,
-                nonce: 7,
-                progress,
-            }],
+            own: vec![peer::Incarnation { number: 3, nonce: 4, start: progress }],
+            sightings: vec![peer::Sighting { member: 5, number: 6, nonce: 7, progress }],
             refusal: "no".to_owned(),
             ..peer::IncarnationFile::default()
         }

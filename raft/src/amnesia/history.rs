@@ -91,9 +91,7 @@ impl AmnesiaGuard {
     /// the other, and the sighted incarnation is still in the other's list of its own incarnations.
     fn has_met(&self, peer: u64, report: &peer::IncarnationReport) -> bool {
         let is_among = |seen: &peer::Sighting, incarnations: &[peer::Incarnation]| {
-            incarnations
-                .iter()
-                .any(|incarnation| incarnation.nonce == seen.nonce)
+            incarnations.iter().any(|incarnation| incarnation.nonce == seen.nonce)
         };
         let peer_has_seen_this_member = (report.sightings.iter())
             .any(|seen| seen.member == self.parts.id && is_among(seen, &self.incarnations));

@@ -289,8 +289,7 @@ impl AmnesiaGuard {
 
     /// Drops the records of a removed member.
     pub(crate) fn forget(&self, peer: u64) {
-        self.contacts
-            .send_if_modified(|contacts| contacts.remove(&peer).is_some());
+        self.contacts.send_if_modified(|contacts| contacts.remove(&peer).is_some());
         let mut records = self.records.lock();
         records.logged.remove(&peer);
         records.copies.remove(&peer);
@@ -336,9 +335,6 @@ impl GuardParts {
     }
 
     fn unusable(&self, what: String) -> Fault {
-        Fault::Unusable {
-            path: self.data_dir.join("member"),
-            what,
-        }
+        Fault::Unusable { path: self.data_dir.join("member"), what }
     }
 }

@@ -36,14 +36,9 @@ impl AmnesiaGuard {
         }
 
         let progress = (parts.progress)();
-        content
-            .sightings
-            .retain(|seen| !parts.store.is_removed(seen.member));
+        content.sightings.retain(|seen| !parts.store.is_removed(seen.member));
         add_incarnation(&mut content.own, &parts, progress);
-        let mut records = Records {
-            peer_urls: content.peer_urls.clone(),
-            ..Records::default()
-        };
+        let mut records = Records { peer_urls: content.peer_urls.clone(), ..Records::default() };
         file.write(content.clone())?;
         for sighting in content.sightings {
             records.sightings.merge(sighting);

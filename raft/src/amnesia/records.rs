@@ -114,10 +114,7 @@ impl AmnesiaGuard {
 
     /// Saves the peers' progress periodically, and raises a fault once a peer has contradicted this member.
     pub(crate) async fn run(self: Arc<Self>) {
-        while tokio::time::timeout(SAVE_EVERY, self.refused.notified())
-            .await
-            .is_err()
-        {
+        while tokio::time::timeout(SAVE_EVERY, self.refused.notified()).await.is_err() {
             self.save_progress().await;
         }
         // The directory is marked before the member stops. A restart could otherwise reach only peers that
@@ -179,19 +176,12 @@ impl AmnesiaGuard {
     /// Returns the content of the file, and the version of the records that it holds.
     fn content(&self) -> (peer::IncarnationFile, u64) {
         let records = self.records.lock();
-        debug_assert!(
-            records.required <= records.version,
-            "a version that does not exist is required"
-        );
+        debug_assert!(records.required <= records.version, "a version that does not exist is required");
         let is_marked = records.mark != Mark::None;
         let content = peer::IncarnationFile {
             own: self.incarnations.clone(),
             sightings: records.sightings.to_vec(),
-            refusal: if is_marked {
-                records.refusal.clone()
-            } else {
-                String::new()
-            },
+            refusal: if is_marked { records.refusal.clone() } else { String::new() },
             was_empty: is_marked && self.is_empty(),
             is_old_copy: records.mark == Mark::OldCopy,
             peer_urls: records.peer_urls.clone(),

@@ -27,11 +27,7 @@ impl AmnesiaGuard {
         }
         // With `--self-heal`, startup renames an old copy and joins as a new member. For a restored directory
         // that would undo the restore, so it gets the mark that needs an operator.
-        let mark = if self.is_restored() {
-            Mark::Unusable
-        } else {
-            Mark::OldCopy
-        };
+        let mark = if self.is_restored() { Mark::Unusable } else { Mark::OldCopy };
         self.stop_for_loss(informant, OLD_COPY, mark)
     }
 
@@ -43,10 +39,7 @@ impl AmnesiaGuard {
 
     fn stop_for_loss(&self, informant: u64, finding: &str, mark: Mark) -> String {
         kelson_storage::cover!("lost_state_detected");
-        self.refuse(
-            mark,
-            lost_state(self.parts.id, &format!("member {informant:x}"), finding),
-        )
+        self.refuse(mark, lost_state(self.parts.id, &format!("member {informant:x}"), finding))
     }
 
     /// Stops this member because `peer` has a quorum with another history. Returns the reason.

@@ -58,10 +58,7 @@ const TERMS_RAISED_MIN: u64 = 1 << 17;
 pub(crate) fn raised_position(end: LogPosition, revision: u64) -> LogPosition {
     // A prime, so that revisions that differ by a round number get different terms.
     const SPREAD: u64 = TERMS_RAISED_MIN - 1;
-    LogPosition {
-        term: end.term.saturating_add(TERMS_RAISED_MIN + revision % SPREAD),
-        index: end.index + 1,
-    }
+    LogPosition { term: end.term.saturating_add(TERMS_RAISED_MIN + revision % SPREAD), index: end.index + 1 }
 }
 
 /// Whether `position` is a [`raised_position`] of a copy that ends at `end`.

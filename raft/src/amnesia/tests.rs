@@ -83,20 +83,13 @@ fn start_on(
 
 /// Starts member `id` on a copy whose log ends at `last`.
 fn restore(id: u64, incarnation: u64, last: LogPosition) -> Member {
-    start(
-        id,
-        incarnation,
-        at(restore::term_after(last.term, 0), 0),
-        Some(last),
-    )
+    start(id, incarnation, at(restore::term_after(last.term, 0), 0), Some(last))
 }
 
 impl Member {
     async fn hears(&self, peer: &Member) -> Result<(), String> {
         let report = peer.guard.report_for(self.guard.parts.id);
-        self.guard
-            .check_peer(request(peer.guard.parts.id, &report, Instant::now()))
-            .await
+        self.guard.check_peer(request(peer.guard.parts.id, &report, Instant::now())).await
     }
 }
 
@@ -135,11 +128,7 @@ async fn a_process_that_is_reverted_with_its_memory_stops() {
     let delayed = reverted.guard.report_for(1);
     *reverted.progress.lock() = at(2, 9);
     informant.hears(&reverted).await.unwrap();
-    informant
-        .guard
-        .check_peer(request(2, &delayed, Instant::now()))
-        .await
-        .unwrap();
+    informant.guard.check_peer(request(2, &delayed, Instant::now())).await.unwrap();
     reverted.hears(&informant).await.unwrap();
 
     *reverted.progress.lock() = at(2, 5);
@@ -156,14 +145,8 @@ async fn an_informant_refuses_a_restored_member_until_a_quorum_has_admitted_it()
     assert!(!alone.guard.is_admitted());
     informant.hears(&alone).await.unwrap_err();
     alone.hears(&informant).await.unwrap_err();
-    assert!(
-        alone.guard.records.lock().refusal.is_empty(),
-        "an informant without a quorum is ignored"
-    );
-    assert!(
-        alone.guard.contacts().borrow().is_empty(),
-        "and does not count towards the admission"
-    );
+    assert!(alone.guard.records.lock().refusal.is_empty(), "an informant without a quorum is ignored");
+    assert!(alone.guard.contacts().borrow().is_empty(), "and does not count towards the admission");
 
     let admitted = restore(2, 3, at(2, 5));
     admitted.guard.admit();
@@ -209,17 +192,10 @@ async fn a_report_that_a_restart_has_overtaken_is_refused_without_an_accusation(
     let (delayed, dialed) = (start(2, 4, at(2, 9), None).guard.report_for(1), Instant::now());
     informant.hears(&start(2, 5, at(2, 9), None)).await.unwrap();
     tokio::time::advance(10 * OVERTAKEN_WITHIN).await;
-    informant
-        .guard
-        .check_peer(request(2, &delayed, dialed))
-        .await
-        .unwrap_err();
+    informant.guard.check_peer(request(2, &delayed, dialed)).await.unwrap_err();
     assert!(informant.guard.records.lock().logged.is_empty());
 
-    let refusal = informant
-        .guard
-        .check_peer(request(2, &delayed, Instant::now()))
-        .await;
+    let refusal = informant.guard.check_peer(request(2, &delayed, Instant::now())).await;
     assert!(refusal.unwrap_err().contains("outdated data directory"));
     assert!(informant.guard.records.lock().logged.contains_key(&2));
 }
@@ -247,13 +223,7 @@ impl Member {
     /// Starts the next incarnation on this member's records.
     fn successor(&self) -> Member {
         let parts = &self.guard.parts;
-        start_on(
-            parts.disk.clone(),
-            parts.id,
-            parts.incarnation + 1,
-            at(2, 9),
-            None,
-        )
+        start_on(parts.disk.clone(), parts.id, parts.incarnation + 1, at(2, 9), None)
     }
 }
 
@@ -278,10 +248,7 @@ async fn a_copy_that_responds_at_the_peer_url_takes_over_once_the_original_is_go
     let (informant, original, connected) = connected_pair().await;
     let copy = original.successor();
     let report = copy.guard.report_for(1);
-    let response = Exchange {
-        is_response: true,
-        ..request(2, &report, Instant::now())
-    };
+    let response = Exchange { is_response: true, ..request(2, &report, Instant::now()) };
     informant.guard.check_peer(response).await.unwrap_err();
     *connected.0.lock() = None;
     informant.guard.check_peer(response).await.unwrap();

@@ -67,9 +67,7 @@ pub(super) enum Cause {
 
 /// Returns what a member does after `meeting`.
 pub(super) fn verdict(meeting: &Meeting) -> Verdict {
-    let Meeting {
-        own, peer, differs, ..
-    } = *meeting;
+    let Meeting { own, peer, differs, .. } = *meeting;
     // Whether this member must yield if the two have different data. The peer must have a quorum and list
     // this member, and its cluster must not be an accidental empty one.
     let peer_prevails =
@@ -84,21 +82,13 @@ pub(super) fn verdict(meeting: &Meeting) -> Verdict {
     }
     // Log positions of different histories cannot be compared, so neither member counts as outdated.
     if differs {
-        return if peer_prevails {
-            Verdict::Stop(Cause::OtherHistory)
-        } else {
-            Verdict::CloseForeign
-        };
+        return if peer_prevails { Verdict::Stop(Cause::OtherHistory) } else { Verdict::CloseForeign };
     }
     if peer.is_contradicted {
         // The peer runs on an old copy. If such copies have formed a quorum without this member, they are
         // serving clients and this member cannot. It then stops, although its data is newer.
         let is_left_out = peer_prevails && !own.history.has_quorum && meeting.is_response;
-        return if is_left_out {
-            Verdict::Stop(Cause::OtherHistory)
-        } else {
-            Verdict::CloseOutdated
-        };
+        return if is_left_out { Verdict::Stop(Cause::OtherHistory) } else { Verdict::CloseOutdated };
     }
     if !own.is_contradicted {
         return Verdict::Accept;
@@ -175,10 +165,7 @@ mod tests {
             let is_protected = own.history.has_quorum || meeting.is_restored || !own.is_contradicted;
             let is_recreated =
                 own.history.began_empty && verdict(&meeting) == Verdict::Stop(Cause::Recreated);
-            assert!(
-                !is_protected || peer.history.has_quorum || is_recreated,
-                "{meeting:?}"
-            );
+            assert!(!is_protected || peer.history.has_quorum || is_recreated, "{meeting:?}");
         }
     }
 
@@ -197,17 +184,9 @@ mod tests {
     fn both_ends_stop_only_if_each_has_a_quorum() {
         for meeting in meetings() {
             let Meeting { own, peer, .. } = meeting;
-            let mirrored = Meeting {
-                own: peer,
-                peer: own,
-                is_restored: false,
-                ..meeting
-            };
+            let mirrored = Meeting { own: peer, peer: own, is_restored: false, ..meeting };
             let are_quorums = own.history.has_quorum && peer.history.has_quorum;
-            assert!(
-                !(stops(&meeting) && stops(&mirrored)) || are_quorums,
-                "{meeting:?}"
-            );
+            assert!(!(stops(&meeting) && stops(&mirrored)) || are_quorums, "{meeting:?}");
         }
     }
 
@@ -221,10 +200,7 @@ mod tests {
     #[test]
     fn one_informant_stops_an_empty_member() {
         for meeting in meetings() {
-            let empty = Meeting {
-                is_empty: true,
-                ..meeting
-            };
+            let empty = Meeting { is_empty: true, ..meeting };
             if meeting.own.is_contradicted && !meeting.peer.is_contradicted {
                 assert_eq!(verdict(&empty), Verdict::Stop(Cause::LostState));
             }

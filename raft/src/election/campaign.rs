@@ -106,22 +106,15 @@ impl Campaign {
     }
 
     fn last_log(&self) -> Option<LogPosition> {
-        self.raft
-            .data_metrics()
-            .borrow_watched()
-            .last_log
-            .as_ref()
-            .map(position)
+        self.raft.data_metrics().borrow_watched().last_log.as_ref().map(position)
     }
 
     /// Starts an election, unless this member was restored and a peer has a newer copy of the data.
     async fn stand(&self, situation: &Situation) {
         let members = self.context.directory.members();
         let last_log = self.last_log();
-        if let Some(newer) = self
-            .context
-            .amnesia
-            .newer_copy(last_log.unwrap_or_default(), members.voter_ids())
+        if let Some(newer) =
+            self.context.amnesia.newer_copy(last_log.unwrap_or_default(), members.voter_ids())
         {
             tracing::info!(
                 remote_peer_id = format!("{newer:x}"),

@@ -41,11 +41,7 @@ pub(super) struct Heard {
 impl LeaderEvidence {
     /// Records an accepted heartbeat of `leader`.
     pub(crate) fn heartbeat_received(&self, leader: u64) {
-        *self.heard.lock() = Some(Heard {
-            leader,
-            at: Instant::now(),
-            is_lost: false,
-        });
+        *self.heard.lock() = Some(Heard { leader, at: Instant::now(), is_lost: false });
     }
 
     /// Records an append from `leader`. Unlike a heartbeat, it does not clear `is_lost`, because a dead
@@ -80,11 +76,7 @@ impl LeaderEvidence {
     /// Whether the last message from `leader` is so recent that this member must not vote for another.
     pub(crate) fn lease_holds(&self, leader: u64, election_timeout: Duration) -> bool {
         self.heard().is_some_and(|heard| {
-            let percent = if heard.is_lost {
-                LEASE_PERCENT
-            } else {
-                CONNECTED_LEASE_PERCENT
-            };
+            let percent = if heard.is_lost { LEASE_PERCENT } else { CONNECTED_LEASE_PERCENT };
             heard.leader == leader && heard.at.elapsed() < election_timeout * percent / 100
         })
     }

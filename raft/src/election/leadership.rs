@@ -117,9 +117,7 @@ pub(crate) async fn watch_leadership(
         // After a restart, the saved vote names a leader that may be long gone. So the peer directory counts
         // only a leader that this process has heard from.
         let is_heard = evidence.heard().is_some_and(|heard| heard.leader == seen.leader);
-        context
-            .directory
-            .set_has_leader(seen.leader == context.id || is_heard);
+        context.directory.set_has_leader(seen.leader == context.id || is_heard);
         let before = *leadership.borrow();
         if before != seen {
             if seen.leader != 0 {
@@ -175,19 +173,10 @@ mod tests {
         history.changed(at(0), at(1), start);
         assert_eq!(history.explain(start, end, ELECTION), ProposeError::Timeout);
         history.connection_lost(start + ELECTION);
-        assert_eq!(
-            history.explain(start, end, ELECTION),
-            ProposeError::TimeoutConnectionLost
-        );
+        assert_eq!(history.explain(start, end, ELECTION), ProposeError::TimeoutConnectionLost);
         history.changed(at(1), at(0), start + ELECTION);
-        assert_eq!(
-            history.explain(start, end, ELECTION),
-            ProposeError::TimeoutLeaderFailed
-        );
+        assert_eq!(history.explain(start, end, ELECTION), ProposeError::TimeoutLeaderFailed);
         let later = start + 10 * ELECTION;
-        assert_eq!(
-            history.explain(later, later + 7 * ELECTION, ELECTION),
-            ProposeError::NoLeader
-        );
+        assert_eq!(history.explain(later, later + 7 * ELECTION, ELECTION), ProposeError::NoLeader);
     }
 }

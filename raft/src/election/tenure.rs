@@ -80,18 +80,13 @@ impl Tenure {
 
     /// Whether `peer` has accepted a heartbeat that was sent at or after `since`.
     pub(crate) fn has_accepted_since(&self, peer: u64, since: Instant) -> bool {
-        self.accepted
-            .borrow()
-            .get(&peer)
-            .is_some_and(|(sent, _)| *sent >= since)
+        self.accepted.borrow().get(&peer).is_some_and(|(sent, _)| *sent >= since)
     }
 
     /// Whether `peer` has accepted a heartbeat within the last `period`.
     pub(crate) fn responds(&self, peer: u64, period: Duration) -> bool {
         let accepted = self.accepted.borrow();
-        accepted
-            .get(&peer)
-            .is_some_and(|(_, arrived)| arrived.elapsed() < period)
+        accepted.get(&peer).is_some_and(|(_, arrived)| arrived.elapsed() < period)
     }
 
     /// Returns the latest time `t` such that a quorum of `voters` has responded to a heartbeat at or after

@@ -55,8 +55,7 @@ pub(super) struct Situation {
 impl Situation {
     /// Whether the heartbeat connection of the current leader has ended.
     pub(super) fn has_evidence(&self) -> bool {
-        self.heard
-            .is_some_and(|heard| heard.is_lost && Some(heard.leader) == self.leader)
+        self.heard.is_some_and(|heard| heard.is_lost && Some(heard.leader) == self.leader)
     }
 }
 
@@ -99,8 +98,7 @@ impl<R: RngExt> Timer<R> {
     pub(super) fn observe_vote(&mut self, vote: &Vote, now: Instant) {
         let former = self.vote.replace(*vote);
         if former != Some(*vote) {
-            self.hurries_until
-                .take_if(|_| former.is_some() || vote.is_committed());
+            self.hurries_until.take_if(|_| former.is_some() || vote.is_committed());
             self.has_campaigned &= !vote.is_committed();
             self.is_first = false;
             self.sign = now;
@@ -130,11 +128,7 @@ impl<R: RngExt> Timer<R> {
             return Some(self.sign);
         }
         let sign = situation.heard.map_or(self.sign, |heard| heard.at.max(self.sign));
-        let percent = if situation.has_evidence() {
-            EVIDENCE_PERCENT
-        } else {
-            100
-        };
+        let percent = if situation.has_evidence() { EVIDENCE_PERCENT } else { 100 };
         // A round trip that was measured across a pause or a partition can be arbitrarily long, so it is
         // capped.
         let round_trip = situation.round_trip.min(self.election_timeout);
@@ -168,11 +162,7 @@ mod tests {
             defers: false,
             is_just_adopted: false,
             leader: Some(1),
-            heard: Some(Heard {
-                leader: 1,
-                at,
-                is_lost,
-            }),
+            heard: Some(Heard { leader: 1, at, is_lost }),
             rank: 0,
             round_trip: Duration::ZERO,
         }
@@ -189,10 +179,7 @@ mod tests {
         let (mut timer, heard) = (timer(7, start), start + ELECTION / 2);
         assert_eq!(tenths(&timer, &following(heard, false), heard), 10);
         assert_eq!(tenths(&timer, &following(heard, true), heard), 3);
-        let another_leads = Situation {
-            leader: Some(2),
-            ..following(heard, true)
-        };
+        let another_leads = Situation { leader: Some(2), ..following(heard, true) };
         assert_eq!(tenths(&timer, &another_leads, heard), 10);
         timer.stood(heard + ELECTION);
         assert_eq!(tenths(&timer, &following(heard, true), heard + ELECTION), 3);
@@ -201,22 +188,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_first_election_after_an_adoption_skips_the_timeout() {
         let start = Instant::now();
-        let adopted = Situation {
-            is_just_adopted: true,
-            leader: None,
-            heard: None,
-            ..following(start, false)
-        };
+        let adopted =
+            Situation { is_just_adopted: true, leader: None, heard: None, ..following(start, false) };
         let started = || {
             let mut timer = timer(7, start);
             timer.observe_vote(&Vote::new(5, 2), start);
             timer
         };
         assert_eq!(tenths(&started(), &adopted, start), 0);
-        let restarted = Situation {
-            is_just_adopted: false,
-            ..adopted
-        };
+        let restarted = Situation { is_just_adopted: false, ..adopted };
         assert_eq!(tenths(&started(), &restarted, start), 10);
 
         let mut unanswered = started();
@@ -234,10 +214,7 @@ mod tests {
     async fn an_election_gets_a_whole_timeout_after_the_own_fsync() {
         let start = Instant::now();
         let mut timer = timer(7, start);
-        let undecided = Situation {
-            leader: None,
-            ..following(start, true)
-        };
+        let undecided = Situation { leader: None, ..following(start, true) };
         timer.observe_vote(&Vote::new(5, 2), start + ELECTION);
         timer.observe_vote(&Vote::new(5, 2), start + 2 * ELECTION);
         assert_eq!(tenths(&timer, &undecided, start + ELECTION), 10);
@@ -253,11 +230,7 @@ mod tests {
         for (seed, millis) in (0..200).zip([0, 1, 30, 300, 900].into_iter().cycle()) {
             let round_trip = Duration::from_millis(millis);
             let [first, second] = [0, 1].map(|rank| {
-                let situation = Situation {
-                    rank,
-                    round_trip,
-                    ..following(start, true)
-                };
+                let situation = Situation { rank, round_trip, ..following(start, true) };
                 timer(2 * seed + u64::from(rank), start).due(&situation).unwrap()
             });
             assert!(second > first + round_trip / 2 + ELECTION / 50, "seed {seed}");

@@ -36,12 +36,7 @@ impl LeaderCalls {
     ) -> oneshot::Receiver<Result<Bytes, LeaderCallError>> {
         let (answer, wait) = oneshot::channel();
         self.token += 1;
-        let call = LeaderCall {
-            body,
-            since: now,
-            sent: false,
-            answer,
-        };
+        let call = LeaderCall { body, since: now, sent: false, answer };
         self.open.insert(self.token, call);
         wait
     }

@@ -44,25 +44,17 @@ impl Origin {
 async fn a_put_across_a_leader_change() {
     let disk = FaultyDisk::new();
     disk.create_directory(Path::new("snap")).unwrap();
-    let options = StoreOptions {
-        database: "snap/db".into(),
-        cache: CacheBudget::default(),
-    };
+    let options = StoreOptions { database: "snap/db".into(), cache: CacheBudget::default() };
     let mut store = Store::open(Arc::new(disk), options).unwrap();
     let at = |term, index| LogPosition { term, index };
     store.apply_blank(at(1, 0)).unwrap();
 
     let mut origin = Origin(PendingProposals::new(3, 1));
     let (id, low) = origin.0.next_id();
-    let command = Command::Put(Put {
-        key: "foo".into(),
-        ..Put::default()
-    });
+    let command = Command::Put(Put { key: "foo".into(), ..Put::default() });
     let mut bytes = bytes::BytesMut::new();
     append_proposal(&mut bytes, &Proposal { id, low, command });
-    let mut client = origin
-        .0
-        .push(bytes.freeze(), ResponseReads::Inline, Instant::now(), None);
+    let mut client = origin.0.push(bytes.freeze(), ResponseReads::Inline, Instant::now(), None);
     let first_copy = origin.forward();
 
     // The leader changes.
@@ -104,8 +96,5 @@ async fn a_read_on_a_follower() {
     assert_eq!(index, None);
     follower.finish_round(round, index.map(Some), Some(40));
     assert!(read.try_recv().is_err());
-    assert!(
-        follower.start_round(Instant::now()).is_some(),
-        "the read joins the next round"
-    );
+    assert!(follower.start_round(Instant::now()).is_some(), "the read joins the next round");
 }

@@ -471,10 +471,7 @@ impl Forwarder {
     /// Returns this member's vote as a wire message, if it is a committed vote for the leader of
     /// `leadership`.
     fn vote_for(&self, leadership: Leadership) -> Option<peer::Vote> {
-        self.vote_state
-            .vote_for(leadership.leader)
-            .as_ref()
-            .map(vote_message)
+        self.vote_state.vote_for(leadership.leader).as_ref().map(vote_message)
     }
 
     /// Sends the queued reads, calls and commands, as far as the queue of `session` has capacity.
@@ -499,10 +496,7 @@ impl Forwarder {
             )?;
         }
         while session.has_capacity() {
-            let proposals = self
-                .pending
-                .lock()
-                .take_unsent(FORWARD_COMMANDS_MAX, BATCH_BYTES_MAX);
+            let proposals = self.pending.lock().take_unsent(FORWARD_COMMANDS_MAX, BATCH_BYTES_MAX);
             if proposals.is_empty() {
                 break;
             }
@@ -535,14 +529,9 @@ impl Forwarder {
                     self.pending.lock().delivered();
                     return Ok(());
                 }
-                let index = reply.confirmed.then(|| {
-                    reply.index.map(|id| {
-                        log_id(LogPosition {
-                            term: id.term,
-                            index: id.index,
-                        })
-                    })
-                });
+                let index = reply
+                    .confirmed
+                    .then(|| reply.index.map(|id| log_id(LogPosition { term: id.term, index: id.index })));
                 self.finish_round(watched, reply.token, index);
             }
             Kind::LeaderReply => {
@@ -568,9 +557,7 @@ impl Forwarder {
         // does not have. They are left to time out; this member is about to stop.
         let is_foreign = |(read, own): (LogId, LogPosition)| read.index() <= own.index && read > log_id(own);
         if !index.flatten().zip(applied).is_some_and(is_foreign) {
-            self.reads
-                .lock()
-                .finish_round(token, index, applied.map(|at| at.index));
+            self.reads.lock().finish_round(token, index, applied.map(|at| at.index));
         }
     }
 
@@ -639,9 +626,8 @@ impl Forwarder {
             watched.log.last_index() > applied || watched.evidence.leader_commit() > applied.unwrap_or(0);
         let stuck = {
             let mut pending = self.pending.lock();
-            let failed = pending.expire(now, timeout, |since| {
-                history.explain(since, now, self.election_timeout)
-            });
+            let failed =
+                pending.expire(now, timeout, |since| history.explain(since, now, self.election_timeout));
             self.context.metrics.proposals_failed.add(failed as u64);
             !is_applying && pending.is_stuck(now, STUCK_AFTER)
         };

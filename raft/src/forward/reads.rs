@@ -101,11 +101,7 @@ impl ReadQueue {
             return None;
         }
         self.token += 1;
-        let round = Round {
-            since: now,
-            counted: false,
-            reads: std::mem::take(&mut self.next),
-        };
+        let round = Round { since: now, counted: false, reads: std::mem::take(&mut self.next) };
         self.rounds.insert(self.token, round);
         Some(self.token)
     }
@@ -287,11 +283,7 @@ mod tests {
         reads.push(queue.push(now));
         queue.start_round(now);
         reads.push(queue.push(now));
-        queue.expire(
-            now + Duration::from_secs(7),
-            Duration::from_secs(7),
-            &ReadIndexError::Timeout,
-        );
+        queue.expire(now + Duration::from_secs(7), Duration::from_secs(7), &ReadIndexError::Timeout);
         for read in &mut reads {
             assert_eq!(read.try_recv().unwrap(), Err(ReadIndexError::Timeout));
         }

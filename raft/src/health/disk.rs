@@ -95,10 +95,7 @@ impl Activity {
         let next = step();
         let (now, mut state) = (Instant::now(), self.state.lock());
         let took = state.due.map_or(Duration::ZERO, |due| now - due);
-        if state
-            .longest
-            .is_none_or(|(at, longest)| took >= longest / 2 || now - at > MEMORY)
-        {
+        if state.longest.is_none_or(|(at, longest)| took >= longest / 2 || now - at > MEMORY) {
             state.longest = Some((now, took));
         }
         state.due = match next {
@@ -204,10 +201,8 @@ impl DiskMonitor {
         }
         fsyncs.newest.push_back((now, took));
         // With few writes, the median lags far behind a repair.
-        let is_repaired = fsyncs
-            .newest
-            .iter()
-            .all(|(at, took)| *took < SLOW_FSYNC || now - *at > REPAIRED_AFTER);
+        let is_repaired =
+            fsyncs.newest.iter().all(|(at, took)| *took < SLOW_FSYNC || now - *at > REPAIRED_AFTER);
         if is_repaired || fsyncs.median() < Some(SLOW_FSYNC) {
             fsyncs.slow_since = None;
         } else {
@@ -250,23 +245,16 @@ impl DiskMonitor {
             (DiskPart::Wal, wal, WAL_STALL_TIMEOUTS),
             (DiskPart::Database, database, DATABASE_STALL_TIMEOUTS),
         ];
-        let stall = stall
-            .into_iter()
-            .find(|(_, overdue, limit)| *overdue >= unit * *limit);
+        let stall = stall.into_iter().find(|(_, overdue, limit)| *overdue >= unit * *limit);
         let fsyncs = self.fsyncs.lock();
         let newest = fsyncs.newest.back().filter(|(at, _)| now - *at <= MEMORY);
-        let just_now = newest
-            .filter(|(at, _)| now - *at <= 2 * unit)
-            .map(|(_, took)| *took);
+        let just_now = newest.filter(|(at, _)| now - *at <= 2 * unit).map(|(_, took)| *took);
         let slow = newest.zip(fsyncs.slow_since);
         let (space, room) = *self.space.lock();
         DiskState {
             fsync: fsyncs.median(),
             slow_for: slow.map_or(Duration::ZERO, |((at, _), since)| *at - since),
-            wal_delay: newest
-                .and(fsyncs.median())
-                .max(just_now)
-                .map_or(wal, |usual| usual.max(wal)),
+            wal_delay: newest.and(fsyncs.median()).max(just_now).map_or(wal, |usual| usual.max(wal)),
             database_delay: database.max(self.database.longest_step(now)),
             stall: stall.map(|(part, duration, _)| Stall { part, duration }),
             space,

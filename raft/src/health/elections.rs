@@ -50,44 +50,16 @@ pub enum ElectionReason {
 /// Each reason, in the order of the discriminants, with its label and its phrase.
 const REASONS: [(ElectionReason, &str, &str); 11] = [
     (ElectionReason::Unknown, "unknown", "unknown"),
-    (
-        ElectionReason::Startup,
-        "startup",
-        "there was no leader at startup",
-    ),
-    (
-        ElectionReason::LeaderSilent,
-        "leader_silent",
-        "the leader was silent",
-    ),
-    (
-        ElectionReason::ConnectionLost,
-        "connection_lost",
-        "the leader's connection closed",
-    ),
+    (ElectionReason::Startup, "startup", "there was no leader at startup"),
+    (ElectionReason::LeaderSilent, "leader_silent", "the leader was silent"),
+    (ElectionReason::ConnectionLost, "connection_lost", "the leader's connection closed"),
     (ElectionReason::Requested, "requested", "a transfer was requested"),
     (ElectionReason::Shutdown, "shutdown", "the leader shut down"),
     (ElectionReason::Removal, "removal", "the leader was removed"),
-    (
-        ElectionReason::DiskStalled,
-        "disk_stalled",
-        "the leader's disk stalled",
-    ),
-    (
-        ElectionReason::DiskSlow,
-        "disk_slow",
-        "the leader's disk was slow",
-    ),
-    (
-        ElectionReason::PartialPartition,
-        "partial_partition",
-        "the leader lacked a link to a member",
-    ),
-    (
-        ElectionReason::Priority,
-        "priority",
-        "the winner had a higher priority",
-    ),
+    (ElectionReason::DiskStalled, "disk_stalled", "the leader's disk stalled"),
+    (ElectionReason::DiskSlow, "disk_slow", "the leader's disk was slow"),
+    (ElectionReason::PartialPartition, "partial_partition", "the leader lacked a link to a member"),
+    (ElectionReason::Priority, "priority", "the winner had a higher priority"),
 ];
 
 impl ElectionReason {
@@ -98,9 +70,7 @@ impl ElectionReason {
 
     /// Returns the reason with this discriminant. One that only a later release knows is `Unknown`.
     pub(crate) fn of(number: u32) -> Self {
-        REASONS
-            .get(number as usize)
-            .map_or(Self::Unknown, |known| known.0)
+        REASONS.get(number as usize).map_or(Self::Unknown, |known| known.0)
     }
 }
 

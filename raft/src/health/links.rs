@@ -61,10 +61,7 @@ pub(super) struct Links {
 
 impl Links {
     pub(super) fn new(election_timeout: Duration) -> Self {
-        Self {
-            election_timeout,
-            peers: BTreeMap::new(),
-        }
+        Self { election_timeout, peers: BTreeMap::new() }
     }
 
     fn timeout(&self) -> Duration {
@@ -108,17 +105,13 @@ impl Links {
 
     /// Returns the peers that respond when this member dials them.
     pub(super) fn outbound(&self, now: Instant) -> impl Iterator<Item = (u64, &Report)> {
-        let up = self
-            .peers
-            .iter()
-            .filter(move |(_, link)| self.up(link.outbound, now).is_some());
+        let up = self.peers.iter().filter(move |(_, link)| self.up(link.outbound, now).is_some());
         up.map(|(peer, link)| (*peer, &link.report))
     }
 
     /// Returns the peers whose links work in both directions.
     pub(super) fn two_way(&self, now: Instant) -> impl Iterator<Item = (u64, &Report)> {
-        self.outbound(now)
-            .filter(move |(peer, _)| self.up(self.peers[peer].inbound, now).is_some())
+        self.outbound(now).filter(move |(peer, _)| self.up(self.peers[peer].inbound, now).is_some())
     }
 
     /// Returns the peers that only this member can dial, and those that can only dial this member. The one

@@ -163,9 +163,7 @@ impl Health {
     /// Records a response of `peer` on a connection that this member dialed.
     pub(crate) fn responded(&self, peer: u64, report: Report, round_trip: Duration) {
         if self.accepts(peer, &report) {
-            self.links
-                .lock()
-                .responded(peer, report, round_trip, Instant::now());
+            self.links.lock().responded(peer, report, round_trip, Instant::now());
         }
     }
 
@@ -184,8 +182,7 @@ impl Health {
     /// Whether `peer` is a member, so that the table stays bounded. It also learns why that member was
     /// elected.
     fn accepts(&self, peer: u64, report: &Report) -> bool {
-        self.elections
-            .explain(peer, report.elected_in, report.election_reason);
+        self.elections.explain(peer, report.elected_in, report.election_reason);
         (self.members)().get_node(&peer).is_some()
     }
 
@@ -227,9 +224,7 @@ impl Health {
         }
         let links = self.links.lock();
         let report = links.report_of(member, Instant::now());
-        report
-            .map(|(report, _)| reported_priority(report))
-            .unwrap_or_default()
+        report.map(|(report, _)| reported_priority(report)).unwrap_or_default()
     }
 
     /// Returns this member's report.
@@ -243,9 +238,7 @@ impl Health {
         report.leader_priority = self.priority_of(self.id).number();
         report.is_pacing = self.paced_appends.get() > 0;
         report.has_replica_flag = self.has_replica_flag;
-        report.heartbeat_interval = self
-            .heartbeat_interval
-            .map(|interval| interval.as_micros() as u64);
+        report.heartbeat_interval = self.heartbeat_interval.map(|interval| interval.as_micros() as u64);
         report.election_timeout = Some(self.election_timeout.as_micros() as u64);
         report.is_in_doubt = admission.is_in_doubt;
         report.cannot_send_entries = self.delivery.failed_in.borrow().is_some();
@@ -258,10 +251,7 @@ impl Health {
         let links = self.links.lock();
         (report.dials_only, report.dialed_only_by) = links.one_way(now);
         report.links = links.two_way(now).map(|(peer, _)| peer).collect();
-        let neighbors: Vec<_> = links
-            .two_way(now)
-            .filter(|(peer, _)| voters.contains(peer))
-            .collect();
+        let neighbors: Vec<_> = links.two_way(now).filter(|(peer, _)| voters.contains(peer)).collect();
         let healthy = neighbors.iter().filter(|(_, report)| report.is_healthy);
         let healthy: Vec<_> = healthy.collect();
         let lists = |from: usize, to: usize| healthy[from].1.links.contains(&healthy[to].0);
@@ -270,9 +260,7 @@ impl Health {
             && has_clique(healthy.len(), voters.len() / 2, |a, b| lists(a, b) && lists(b, a));
         // A link outlasts its last exchange by more than a leader's patience. A peer that has ended before it
         // met the leader must not make a follower look better connected.
-        let served = neighbors
-            .iter()
-            .filter(|(peer, report)| !links.is_closed(*peer) && report.is_in_quorum);
+        let served = neighbors.iter().filter(|(peer, report)| !links.is_closed(*peer) && report.is_in_quorum);
         let priorities = served.map(|(_, report)| reported_priority(report));
         let priorities = priorities.chain(report.is_in_quorum.then(|| reported_priority(&report)));
         report.reach = priorities.clone().count() as u32;
@@ -293,8 +281,7 @@ impl Health {
             leader_priority: report.leader_priority,
             lost_quorum_in: report.lost_quorum_in,
         };
-        self.urgent
-            .send_if_modified(|sent| std::mem::replace(sent, urgent) != *sent);
+        self.urgent.send_if_modified(|sent| std::mem::replace(sent, urgent) != *sent);
         report
     }
 
@@ -306,18 +293,14 @@ impl Health {
     /// Returns the voters that respond when this member dials them, with their reports.
     pub(crate) fn responsive_voters(&self) -> Vec<(u64, Report)> {
         let (voters, links) = (self.voters(), self.links.lock());
-        let responsive = links
-            .outbound(Instant::now())
-            .filter(|(peer, _)| voters.contains(peer));
+        let responsive = links.outbound(Instant::now()).filter(|(peer, _)| voters.contains(peer));
         responsive.map(|(peer, report)| (peer, report.clone())).collect()
     }
 
     /// Returns a peer whose WAL has stalled, if the responsive voters are no quorum without such peers.
     pub(crate) fn stalled_quorum_member(&self) -> Option<u64> {
-        let (stalled, working): (Vec<_>, Vec<_>) = self
-            .responsive_voters()
-            .into_iter()
-            .partition(|(_, report)| report.wal_stall.is_some());
+        let (stalled, working): (Vec<_>, Vec<_>) =
+            self.responsive_voters().into_iter().partition(|(_, report)| report.wal_stall.is_some());
         let voters = self.voters();
         let has_quorum = (working.len() + usize::from(voters.contains(&self.id))) * 2 > voters.len();
         if has_quorum {
@@ -329,9 +312,7 @@ impl Health {
     /// Returns the shortest heartbeat interval among the peers that respond.
     pub(crate) fn shortest_peer_heartbeat(&self) -> Option<Duration> {
         let links = self.links.lock();
-        let intervals = links
-            .outbound(Instant::now())
-            .filter_map(|(_, report)| report.heartbeat_interval);
+        let intervals = links.outbound(Instant::now()).filter_map(|(_, report)| report.heartbeat_interval);
         intervals.min().map(Duration::from_micros)
     }
 
@@ -360,10 +341,7 @@ impl Health {
 
     /// Whether this member's own WAL or database makes no progress.
     pub(crate) fn has_stalled(&self) -> bool {
-        self.disk
-            .state(self.election_timeout, Instant::now())
-            .stall
-            .is_some()
+        self.disk.state(self.election_timeout, Instant::now()).stall.is_some()
     }
 
     /// Whether neither the disk of `peer`, its apply, nor its distance can explain an append that takes
@@ -388,11 +366,7 @@ impl Health {
     pub(crate) fn may_miss_clients(&self) -> bool {
         let voters = self.voters();
         self.is_giving_way.load(Ordering::Relaxed)
-            || self
-                .links
-                .lock()
-                .fading(Instant::now())
-                .any(|peer| voters.contains(&peer))
+            || self.links.lock().fading(Instant::now()).any(|peer| voters.contains(&peer))
     }
 
     /// Returns the health of `member`; `None` for a peer without a current report.

@@ -64,14 +64,9 @@ pub(super) fn member_health(report: &Report, member: u64, round_trip: Option<Dur
     MemberHealth {
         fsync: report.fsync.map(Duration::from_micros),
         stall: reported_stall(report),
-        space: report
-            .free_bytes
-            .map(|free| DiskSpace::new(free, report.total_bytes)),
+        space: report.free_bytes.map(|free| DiskSpace::new(free, report.total_bytes)),
         round_trip,
-        one_way_links: outbound
-            .chain(inbound)
-            .map(|(from, to)| OneWayLink { from, to })
-            .collect(),
+        one_way_links: outbound.chain(inbound).map(|(from, to)| OneWayLink { from, to }).collect(),
         certificate_expiry: report.certificate_expiry,
         cannot_send_entries: report.cannot_send_entries,
         narrow_links: report.narrow_links.clone(),

@@ -20,17 +20,8 @@ impl Members {
         let membership = Arc::new(StoredMembership::new(None, membership));
         let member = |id| {
             let membership = membership.clone();
-            let admitted = || Admission {
-                is_admitted: true,
-                is_in_doubt: false,
-            };
-            Health::new(
-                id,
-                SECOND,
-                Arc::default(),
-                Arc::new(move || membership.clone()),
-                admitted,
-            )
+            let admitted = || Admission { is_admitted: true, is_in_doubt: false };
+            Health::new(id, SECOND, Arc::default(), Arc::new(move || membership.clone()), admitted)
         };
         Self((1..=n).map(member).collect())
     }
@@ -39,11 +30,7 @@ impl Members {
     async fn run(&self, seconds: u32, dials: impl Fn(u64, u64) -> bool) {
         for _ in 0..seconds {
             advance(SECOND).await;
-            for (from, to) in self
-                .0
-                .iter()
-                .flat_map(|from| self.0.iter().map(move |to| (from, to)))
-            {
+            for (from, to) in self.0.iter().flat_map(|from| self.0.iter().map(move |to| (from, to))) {
                 if from.id != to.id && dials(from.id, to.id) {
                     to.requested(from.id, from.report());
                     from.responded(to.id, to.report(), Duration::from_millis(3));
@@ -97,10 +84,7 @@ async fn a_member_that_cannot_be_dialed_has_one_way_links_and_no_reach() {
     let seen = three.0[1].of(1).unwrap();
     assert_eq!(seen.one_way_links, [2, 3].map(|to| OneWayLink { from: 1, to }));
     assert_eq!(seen.round_trip, None);
-    assert_eq!(
-        three.0[0].of(2).unwrap().round_trip,
-        Some(Duration::from_millis(3))
-    );
+    assert_eq!(three.0[0].of(2).unwrap().round_trip, Some(Duration::from_millis(3)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,10 +144,7 @@ async fn one_long_fsync_does_not_make_a_disk_slow() {
     assert_eq!(sync(500, 10).await.slow_for, 3 * SECOND);
     advance(11 * SECOND).await;
     let state = disk.state(SECOND, Instant::now());
-    assert_eq!(
-        (state.slow_for, state.wal_delay),
-        (Duration::ZERO, Duration::ZERO)
-    );
+    assert_eq!((state.slow_for, state.wal_delay), (Duration::ZERO, Duration::ZERO));
     assert_eq!(state.fsync, Some(SECOND / 2));
 }
 
@@ -184,9 +165,7 @@ async fn a_disk_stays_slow_through_a_few_fast_fsyncs_but_not_through_a_repair() 
 async fn the_winner_tells_the_others_why_it_was_elected() {
     let three = Members::new(3);
     for term in 1..=20 {
-        three.0[1]
-            .elections
-            .set_cause(ElectionReason::of(term as u32 % 10));
+        three.0[1].elections.set_cause(ElectionReason::of(term as u32 % 10));
         for member in &three.0 {
             member.elections.elected(2, term, member.id == 2);
             member.elections.elected(2, term, member.id == 2);
@@ -214,9 +193,8 @@ async fn a_witness_adds_to_no_reach_for_clients() {
 async fn unplanned_changes_of_the_leader_count_for_ten_minutes() {
     use ElectionReason::{LeaderSilent, Priority, Removal, Requested, Shutdown, Startup};
     let elections = Elections::default();
-    let counts = (1..)
-        .zip([Startup, Shutdown, LeaderSilent, Removal, Priority, Requested])
-        .map(|(term, reason)| {
+    let counts =
+        (1..).zip([Startup, Shutdown, LeaderSilent, Removal, Priority, Requested]).map(|(term, reason)| {
             elections.set_cause(reason);
             elections.elected(term % 2 + 1, term, true);
             elections.recent_changes()

@@ -24,9 +24,7 @@ pub async fn ask(
     entries_after: Option<u64>,
 ) -> io::Result<peer::AdoptionReply> {
     let mut connection = connect(transport, url).await?;
-    connection
-        .writer
-        .put(Kind::Adoption, &peer::AdoptionRequest { entries_after });
+    connection.writer.put(Kind::Adoption, &peer::AdoptionRequest { entries_after });
     connection.writer.flush().await?;
     connection.reader.require().await?.expect(Kind::AdoptionReply)
 }
@@ -47,13 +45,7 @@ pub async fn respond<F: Future<Output = peer::AdoptionReply>>(
     timeout: Duration,
     reply: impl Fn(Option<u64>) -> F,
 ) {
-    let standby = Standby {
-        cluster_id,
-        member_id,
-        timeout,
-    };
+    let standby = Standby { cluster_id, member_id, timeout };
     let reply = |request: peer::AdoptionRequest| reply(request.entries_after);
-    standby
-        .respond(listener.as_mut(), (Kind::Adoption, Kind::AdoptionReply), reply)
-        .await;
+    standby.respond(listener.as_mut(), (Kind::Adoption, Kind::AdoptionReply), reply).await;
 }

@@ -26,13 +26,7 @@ pub fn encode_membership(members: &[MemberRecord]) -> Option<Bytes> {
     let voters: BTreeSet<u64> = voters.map(|member| member.id).collect();
     let nodes = members.iter().map(|member| {
         let urls = member.peer_urls.clone();
-        (
-            member.id,
-            PeerNode {
-                urls: urls.into(),
-                ..PeerNode::default()
-            },
-        )
+        (member.id, PeerNode { urls: urls.into(), ..PeerNode::default() })
     });
     let membership = Membership::new(vec![voters], nodes.collect::<BTreeMap<_, _>>()).ok()?;
     Some(codec::encode_membership(&membership))

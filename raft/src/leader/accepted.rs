@@ -63,11 +63,7 @@ mod tests {
     use super::*;
 
     fn new_ones(accepted: &mut Accepted, session: u64, seqs: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let id = |seq| CommandId {
-            origin: 1,
-            session,
-            seq,
-        };
+        let id = |seq| CommandId { origin: 1, session, seq };
         seqs.into_iter().filter(|seq| accepted.insert(id(*seq))).collect()
     }
 
@@ -86,11 +82,7 @@ mod tests {
         assert_eq!(new_ones(&mut accepted, 1, (0..1000).step_by(2)).len(), 500);
         assert_eq!(accepted.origins[&1].ranges.len(), RANGES_MAX);
         for origin in 2..1000 {
-            assert!(accepted.insert(CommandId {
-                origin,
-                session: 1,
-                seq: 1
-            }));
+            assert!(accepted.insert(CommandId { origin, session: 1, seq: 1 }));
         }
         assert!(accepted.origins.len() <= MEMBERS_MAX);
     }

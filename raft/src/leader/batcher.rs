@@ -227,11 +227,7 @@ fn has_committed_all(raft: &Raft) -> bool {
 /// Proposes `batch` as one entry, and waits until this member has applied it or has lost it.
 async fn propose(raft: &Raft, batch: Batch) -> Fate {
     let (responder, done) = ProgressResponder::complete_only();
-    if raft
-        .client_write_ff(batch.clone(), Some(responder))
-        .await
-        .is_err()
-    {
+    if raft.client_write_ff(batch.clone(), Some(responder)).await.is_err() {
         // openraft's core has stopped. The task that watches the core reports the cause.
         return Fate::Lost;
     }

@@ -32,11 +32,7 @@ struct PastCommit {
 
 impl PastCommit {
     fn new(period: Duration) -> Self {
-        Self {
-            period,
-            index: 0,
-            next: (0, Instant::now()),
-        }
+        Self { period, index: 0, next: (0, Instant::now()) }
     }
 
     fn update(&mut self, committed: u64, now: Instant) {
@@ -99,10 +95,8 @@ impl GiveWay {
                     facts.voters[place].better_for = now - since;
                 }
             }
-            health.set_giving_way(matches!(
-                facts.best_successor(),
-                Some((_, DiskStalled | PartialPartition))
-            ));
+            health
+                .set_giving_way(matches!(facts.best_successor(), Some((_, DiskStalled | PartialPartition))));
             match decide(&facts) {
                 Decision::Transfer(successor, reason) if self.transfer.leads() => {
                     advantages.clear();
@@ -119,13 +113,7 @@ impl GiveWay {
     fn facts(&self, own: Report, led: &Contacts, logged: u64, applied: u64) -> Facts {
         let context = &self.transfer.context;
         let mut reports = BTreeMap::from_iter(context.health.responsive_voters());
-        let replication = self
-            .transfer
-            .raft
-            .data_metrics()
-            .borrow_watched()
-            .replication
-            .clone();
+        let replication = self.transfer.raft.data_metrics().borrow_watched().replication.clone();
         let matched = |id: u64| Some(replication.as_ref()?.get(&id)?.as_ref()?.index());
         let others = self.transfer.voters().into_iter().filter(|id| *id != context.id);
         let voters = others.map(|id| {
@@ -199,10 +187,7 @@ impl GiveWay {
     /// warning, unless that peer is `logged`, the result of the previous call.
     fn log_stalled_quorum(&self, logged: Option<u64>) -> Option<u64> {
         let context = &self.transfer.context;
-        let peer = self
-            .transfer
-            .leads()
-            .then(|| context.health.stalled_quorum_member())??;
+        let peer = self.transfer.leads().then(|| context.health.stalled_quorum_member())??;
         if logged != Some(peer) {
             tracing::warn!(
                 remote_peer_id = format!("{peer:x}"),

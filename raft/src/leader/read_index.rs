@@ -117,9 +117,7 @@ impl LeaderReads {
     /// Returns the read index for reads that arrived at follower `peer` before it reported `vote`, or `None`
     /// if that report alone does not confirm this member's leadership.
     pub(crate) fn index_by_vote(&self, peer: u64, vote: Vote) -> Option<LogId> {
-        let index = self
-            .vote_state
-            .confirmed_read_index(self.id, &[peer], vote, &(self.membership)());
+        let index = self.vote_state.confirmed_read_index(self.id, &[peer], vote, &(self.membership)());
         if index.is_some() {
             cover!("read_confirmed_by_word");
         }
@@ -166,10 +164,7 @@ impl LeaderReads {
             let votes = rounds.votes.iter();
             let agreeing = votes.filter(|(_, (number, other))| number >= round.key() && *other == vote);
             let peers: Vec<u64> = agreeing.map(|(peer, _)| *peer).collect();
-            let Some(index) = self
-                .vote_state
-                .confirmed_read_index(self.id, &peers, vote, &membership)
-            else {
+            let Some(index) = self.vote_state.confirmed_read_index(self.id, &peers, vote, &membership) else {
                 // Later rounds have no more responses than this one.
                 return;
             };
@@ -229,10 +224,7 @@ mod tests {
     use crate::type_config::{Membership, StoredMembership};
 
     const VOTE: Vote = Vote {
-        leader_id: openraft::impls::leader_id_std::LeaderId {
-            term: 7,
-            voted_for: 1,
-        },
+        leader_id: openraft::impls::leader_id_std::LeaderId { term: 7, voted_for: 1 },
         committed: true,
     };
 
@@ -244,16 +236,8 @@ mod tests {
         vote_state.votes(VOTE);
         vote_state.commits(LogId::new_term_index(7, 40));
         let ids = (1..=members).collect();
-        let membership = Arc::new(StoredMembership::new(
-            None,
-            Membership::new_with_defaults(vec![ids], []),
-        ));
-        let reads = LeaderReads::new(
-            1,
-            vote_state.clone(),
-            Arc::new(move || membership.clone()),
-            TIMEOUT,
-        );
+        let membership = Arc::new(StoredMembership::new(None, Membership::new_with_defaults(vec![ids], [])));
+        let reads = LeaderReads::new(1, vote_state.clone(), Arc::new(move || membership.clone()), TIMEOUT);
         (reads, vote_state)
     }
 

@@ -165,11 +165,8 @@ impl Transfer {
     /// Stops proposing and asks `target` to campaign.
     pub(super) async fn begin(&self, target: u64, reason: ElectionReason) {
         self.context.health.elections.set_cause(reason);
-        *self.attempt.lock() = Some(Attempt {
-            term: self.leadership.borrow().term,
-            target,
-            began: Instant::now(),
-        });
+        *self.attempt.lock() =
+            Some(Attempt { term: self.leadership.borrow().term, target, began: Instant::now() });
         // An error means that openraft's core has stopped, which another task reports.
         drop(self.raft.trigger().transfer_leader(target).await);
     }
@@ -214,11 +211,7 @@ impl Transfer {
             Ok(None) => "too few members are running",
             Err(_) => "timed out",
         };
-        tracing::warn!(
-            transferee_member_id,
-            transferee,
-            "leadership transfer failed: {cause}"
-        );
+        tracing::warn!(transferee_member_id, transferee, "leadership transfer failed: {cause}");
     }
 
     /// Waits until `target` is no longer connected, and returns the voter to transfer to instead. Returns

@@ -85,10 +85,7 @@ impl LogCache {
     /// The cache may hold the only readable copy of those.
     pub(super) fn trim(&mut self) {
         while self.cache_bytes > self.cache_bytes_max
-            && self
-                .entries
-                .front()
-                .is_some_and(|entry| Some(entry.index()) <= self.flushed)
+            && self.entries.front().is_some_and(|entry| Some(entry.index()) <= self.flushed)
         {
             self.pop_front();
         }
@@ -97,11 +94,7 @@ impl LogCache {
     /// Evicts the entries up to `index` that are durable, because nothing is expected to read them again.
     pub(super) fn evict_up_to(&mut self, index: u64) {
         let upto = self.flushed.min(Some(index));
-        while self
-            .entries
-            .front()
-            .is_some_and(|entry| Some(entry.index()) <= upto)
-        {
+        while self.entries.front().is_some_and(|entry| Some(entry.index()) <= upto) {
             self.pop_front();
         }
     }
@@ -127,11 +120,7 @@ impl LogCache {
 
     /// Removes the entries up to `upto`, which may be beyond the log's end after a snapshot.
     pub(super) fn purge(&mut self, upto: LogId) {
-        while self
-            .entries
-            .front()
-            .is_some_and(|entry| entry.index() <= upto.index())
-        {
+        while self.entries.front().is_some_and(|entry| entry.index() <= upto.index()) {
             self.pop_front();
         }
         self.purged = self.purged.max(Some(upto));

@@ -255,10 +255,7 @@ impl LogStorage {
             purged: recovered.purged.map(log_id),
             vote,
             committed: committed_in(recovered, &wal.reader())?.map(log_id),
-            progress: recovered
-                .last
-                .max(vote.as_ref().map(term_start))
-                .unwrap_or_default(),
+            progress: recovered.last.max(vote.as_ref().map(term_start)).unwrap_or_default(),
         };
         let watermarks = Watermarks::default();
         if let Some(committed) = cache.committed {
@@ -356,10 +353,7 @@ impl LogStorage {
             .reader
             .read(from, to.min(in_file), bytes)
             .map_err(|fault| io::Error::other(fault.to_string()))?;
-        records
-            .into_iter()
-            .map(|record| entry_of(log_id(record.position), record.payload))
-            .collect()
+        records.into_iter().map(|record| entry_of(log_id(record.position), record.payload)).collect()
     }
 
     /// Like [`Self::read`], but reads the WAL on the blocking pool. The WAL is written without the page
@@ -373,11 +367,7 @@ impl LogStorage {
             cache.cuts()
         };
         let log = self.clone();
-        let read = self
-            .shared
-            .executor
-            .blocking(move || Ok(log.read(from, to, bytes)))
-            .await?;
+        let read = self.shared.executor.blocking(move || Ok(log.read(from, to, bytes))).await?;
         let (truncations, purged) = self.shared.cache.lock().cuts();
         if truncations == cuts.0 && (purged == cuts.1 || purged.is_some_and(|purged| purged.index() < from)) {
             return read;
@@ -389,10 +379,7 @@ impl LogStorage {
 }
 
 fn term_start(vote: &Vote) -> LogPosition {
-    LogPosition {
-        term: vote.leader_id.term,
-        index: 0,
-    }
+    LogPosition { term: vote.leader_id.term, index: 0 }
 }
 
 impl RaftLogReader<TypeConfig> for LogStorage {
@@ -410,13 +397,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
             Bound::Excluded(to) => *to,
             Bound::Unbounded => u64::MAX,
         };
-        let end = self
-            .shared
-            .cache
-            .lock()
-            .last
-            .map_or(0, |last| last.index() + 1)
-            .min(to);
+        let end = self.shared.cache.lock().last.map_or(0, |last| last.index() + 1).min(to);
         let mut entries = Vec::new();
         let mut next = from;
         while next < end {
@@ -451,10 +432,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let cache = self.shared.cache.lock();
-        Ok(LogState {
-            last_purged_log_id: cache.purged,
-            last_log_id: cache.last,
-        })
+        Ok(LogState { last_purged_log_id: cache.purged, last_log_id: cache.last })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -517,10 +495,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             for entry in entries {
                 let payload = payload_bytes(&entry);
                 bytes += payload.len();
-                records.push(WalEntry {
-                    position: position(&entry.log_id()),
-                    payload,
-                });
+                records.push(WalEntry { position: position(&entry.log_id()), payload });
                 if matches!(entry.payload, EntryPayload::Membership(_)) {
                     self.shared.vote_state.has_membership_at(entry.index());
                 }
@@ -550,12 +525,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         // This call need not wait for the disk. The log thread works in order, so the truncation is durable
         // before any entry that replaces the truncated ones is acknowledged.
         self.shared.cache.lock().truncate_after(last_log_id);
-        self.shared
-            .vote_state
-            .truncates_after(last_log_id.map(|id| id.index()));
-        self.shared
-            .queue
-            .push(Work::Truncate(last_log_id.as_ref().map(position)));
+        self.shared.vote_state.truncates_after(last_log_id.map(|id| id.index()));
+        self.shared.queue.push(Work::Truncate(last_log_id.as_ref().map(position)));
         Ok(())
     }
 

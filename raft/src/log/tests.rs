@@ -63,25 +63,14 @@ async fn entries_cut_off_are_gone_before_the_file_knows() {
     assert_eq!(ids(&mut log, 2, 6).await, [at(1, 2), at(1, 3)]);
     let replaced = [blank(at(2, 4)), blank(at(2, 5))];
     log.append(replaced, IOFlushed::noop()).await.unwrap();
-    assert_eq!(
-        ids(&mut log, 2, 6).await,
-        [at(1, 2), at(1, 3), at(2, 4), at(2, 5)]
-    );
+    assert_eq!(ids(&mut log, 2, 6).await, [at(1, 2), at(1, 3), at(2, 4), at(2, 5)]);
     assert_eq!(ids(&mut log, 5, 6).await, [at(2, 5)]);
 }
 
 #[tokio::test]
 async fn the_key_log_ids_are_the_last_entries_of_the_terms() {
     let scratch = tempfile::tempdir().unwrap();
-    let entries = [
-        at(1, 0),
-        at(1, 1),
-        at(2, 2),
-        at(5, 3),
-        at(5, 4),
-        at(6, 5),
-        at(6, 6),
-    ];
+    let entries = [at(1, 0), at(1, 1), at(2, 2), at(5, 3), at(5, 4), at(6, 5), at(6, 6)];
     let mut log = idle_log(scratch.path(), entries.into_iter()).await;
     for (range, ends) in [
         (at(1, 0)..=at(6, 6), vec![at(1, 1), at(2, 2), at(5, 4), at(6, 6)]),
@@ -100,9 +89,7 @@ async fn nothing_counts_as_stored_before_the_thread_has_synced_it() {
     let mut is_logged = Vec::new();
     for index in 1..3 {
         let (done, wait) = TypeConfig::oneshot();
-        log.append([blank(at(1, index))], IOFlushed::signal(done))
-            .await
-            .unwrap();
+        log.append([blank(at(1, index))], IOFlushed::signal(done)).await.unwrap();
         is_logged.push(wait);
     }
     for wait in is_logged {
@@ -134,10 +121,7 @@ async fn an_announcement_that_never_came_commits_nothing_of_the_log() {
         (at(2, 5), None),
     ] {
         let (wal, recovered) = open(scratch.path(), false);
-        let recovered = Recovered {
-            committed: Some(position(&saved)),
-            ..recovered
-        };
+        let recovered = Recovered { committed: Some(position(&saved)), ..recovered };
         let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
         assert_eq!(log.read_committed().await.unwrap(), committed, "{saved}");
     }
@@ -154,10 +138,7 @@ fn entries_cut_off_after_they_were_read_beside_the_runtime_are_not_returned() {
         tokio::task::spawn_blocking(move || gate.blocking_recv());
         let mut reader = log.clone();
         let mut read = std::pin::pin!(reader.limited_get_log_entries(2, 6));
-        assert!(
-            read.as_mut().now_or_never().is_none(),
-            "the runtime waited for the disk"
-        );
+        assert!(read.as_mut().now_or_never().is_none(), "the runtime waited for the disk");
         drop(open_gate);
         tokio::task::spawn_blocking(|| ()).await.unwrap();
         log.truncate_after(Some(at(1, 3))).await.unwrap();

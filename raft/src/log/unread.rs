@@ -90,17 +90,13 @@ mod tests {
         let (mut wal, _) = open(true);
         // The first files have 16 MiB, so each of them takes one entry.
         for index in 0..3 {
-            let (position, payload) = (
-                LogPosition { term: 1, index },
-                Bytes::from(vec![7; 8 * MIB as usize]),
-            );
+            let (position, payload) =
+                (LogPosition { term: 1, index }, Bytes::from(vec![7; 8 * MIB as usize]));
             wal.append(&WalEntry { position, payload }).unwrap();
         }
         wal.flush(true).unwrap();
         drop(wal);
-        let second = std::fs::File::options()
-            .write(true)
-            .open(scratch.path().join("0000000000000002.wal"));
+        let second = std::fs::File::options().write(true).open(scratch.path().join("0000000000000002.wal"));
         second.unwrap().write_all_at(&[0], 2000).unwrap();
 
         let (wal, recovered) = open(false);

@@ -61,10 +61,7 @@ impl Watermarks {
     /// If the entry is not committed.
     pub(crate) fn applying(&self, index: u64) {
         let mut marks = self.marks.lock();
-        assert!(
-            Some(index) <= marks.committed,
-            "applying entry {index}, which is not committed: {marks:?}"
-        );
+        assert!(Some(index) <= marks.committed, "applying entry {index}, which is not committed: {marks:?}");
         marks.applied = marks.applied.max(Some(index));
     }
 
@@ -74,10 +71,7 @@ impl Watermarks {
     /// If the entry has not been applied.
     pub(crate) fn checkpointed(&self, index: u64) {
         let mut marks = self.marks.lock();
-        assert!(
-            Some(index) <= marks.applied,
-            "checkpoint at entry {index}, which is not applied: {marks:?}"
-        );
+        assert!(Some(index) <= marks.applied, "checkpoint at entry {index}, which is not applied: {marks:?}");
         marks.durable = marks.durable.max(Some(index));
     }
 
@@ -92,10 +86,7 @@ impl Watermarks {
     /// If no durable checkpoint covers them.
     pub(crate) fn purging(&self, index: u64) {
         let mut marks = self.marks.lock();
-        assert!(
-            Some(index) <= marks.durable,
-            "purging entry {index}, which no checkpoint covers: {marks:?}"
-        );
+        assert!(Some(index) <= marks.durable, "purging entry {index}, which no checkpoint covers: {marks:?}");
         marks.purged = marks.purged.max(Some(index));
     }
 }

@@ -50,13 +50,7 @@ pub async fn replace(
     id: u64,
     peer_urls: Vec<String>,
 ) -> io::Result<()> {
-    change(
-        transport,
-        url,
-        cluster_id,
-        MemberChange::Replace { old, id, peer_urls },
-    )
-    .await
+    change(transport, url, cluster_id, MemberChange::Replace { old, id, peer_urls }).await
 }
 
 /// Has the member at `url` add the voter `id` to cluster `cluster_id`.
@@ -70,23 +64,13 @@ pub async fn add(
     id: u64,
     peer_urls: Vec<String>,
 ) -> io::Result<()> {
-    change(
-        transport,
-        url,
-        cluster_id,
-        MemberChange::AddVoter { id, peer_urls },
-    )
-    .await
+    change(transport, url, cluster_id, MemberChange::AddVoter { id, peer_urls }).await
 }
 
 /// Tells each [`describe`] that this member has no data and would found the cluster `cluster_id`, until the
 /// future is dropped. No connection lasts longer than `timeout`.
 pub async fn offer_to_found(listener: &mut dyn Listener, cluster_id: u64, member_id: u64, timeout: Duration) {
-    let standby = Standby {
-        cluster_id,
-        member_id,
-        timeout,
-    };
+    let standby = Standby { cluster_id, member_id, timeout };
     standby.describe(listener, &offer(cluster_id)).await;
 }
 
@@ -98,10 +82,7 @@ pub fn is_offer_to_found(reply: &peer::ClusterReply, cluster_id: u64) -> bool {
 /// No other reply is this empty: a running node has a feature level, and a member that is being forced has a
 /// log.
 fn offer(cluster_id: u64) -> peer::ClusterReply {
-    peer::ClusterReply {
-        cluster_id,
-        ..peer::ClusterReply::default()
-    }
+    peer::ClusterReply { cluster_id, ..peer::ClusterReply::default() }
 }
 
 async fn change(
@@ -111,16 +92,8 @@ async fn change(
     change: MemberChange,
 ) -> io::Result<()> {
     // The member that is asked applies its own settings.
-    let request = Request {
-        change,
-        strict: true,
-        max_learners: 0,
-        is_repeat: false,
-    };
-    let message = peer::ChangeRequest {
-        cluster_id,
-        ..request_message(&request)
-    };
+    let request = Request { change, strict: true, max_learners: 0, is_repeat: false };
+    let message = peer::ChangeRequest { cluster_id, ..request_message(&request) };
     let mut connection = connect(transport, url).await?;
     connection.writer.put(Kind::Change, &message);
     connection.writer.flush().await?;
@@ -137,9 +110,7 @@ pub(crate) async fn connect(transport: &dyn Transport, url: &str) -> io::Result<
 pub(crate) async fn greet(transport: &dyn Transport, url: &str) -> io::Result<(Connection, peer::Hello)> {
     let (reader, writer) = transport.connect(url).await?;
     let mut connection = Connection::bare(reader, writer);
-    connection
-        .writer
-        .put(Kind::Hello, &own_hello(Purpose::Join as u32));
+    connection.writer.put(Kind::Hello, &own_hello(Purpose::Join as u32));
     connection.writer.flush().await?;
     let answer: peer::Hello = connection.reader.require().await?.expect(Kind::Hello)?;
     if is_too_old(announced(&answer)) {
@@ -168,8 +139,7 @@ impl Standby {
     /// Responds to each [`describe`] with `reply`, as [`Self::respond`] does.
     pub(crate) async fn describe(&self, listener: &mut dyn Listener, reply: &peer::ClusterReply) {
         let reply = |_: peer::ClusterRequest| std::future::ready(reply.clone());
-        self.respond(listener, (Kind::Cluster, Kind::ClusterReply), reply)
-            .await;
+        self.respond(listener, (Kind::Cluster, Kind::ClusterReply), reply).await;
     }
 
     /// Responds with what `reply` makes of each request, until the future is dropped. `kinds` are those of
@@ -205,11 +175,8 @@ impl Standby {
         if (Purpose::of(hello.purpose), hello.version) != (Some(Purpose::Join), PROTOCOL_VERSION) {
             return Err(invalid("this member is not running yet".to_owned()));
         }
-        let response = peer::Hello {
-            cluster_id: self.cluster_id,
-            from: self.member_id,
-            ..own_hello(hello.purpose)
-        };
+        let response =
+            peer::Hello { cluster_id: self.cluster_id, from: self.member_id, ..own_hello(hello.purpose) };
         writer.put(Kind::Hello, &response);
         writer.flush().await?;
         let request = reader.require().await?.expect(kinds.0)?;

@@ -38,9 +38,7 @@ const EXTRA_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Returns the time that a change gets beyond the request timeout, if one append takes `append_time`.
 fn extra_time(append_time: Duration) -> Duration {
-    append_time
-        .saturating_mul(APPENDS_PER_CHANGE_MAX)
-        .min(EXTRA_TIME_MAX)
+    append_time.saturating_mul(APPENDS_PER_CHANGE_MAX).min(EXTRA_TIME_MAX)
 }
 
 /// Makes membership changes while this member leads.
@@ -98,11 +96,7 @@ impl MemberChanges {
             && Role::of(self.effective().membership(), id) == Some(Role::Learner)
             && !self.catches_up(id).await
         {
-            return if self.raft.is_leader() {
-                Err(ChangeError::LearnerNotReady)
-            } else {
-                Ok(None)
-            };
+            return if self.raft.is_leader() { Err(ChangeError::LearnerNotReady) } else { Ok(None) };
         }
         let _turn = self.one_at_a_time.lock().await;
         loop {
@@ -117,11 +111,7 @@ impl MemberChanges {
             if request.strict {
                 roster.check_strictly(change, &roster.connected)?;
                 if roster.removes_running_voter(change) && !self.quorum_keeps_up(&next).await {
-                    return if self.raft.is_leader() {
-                        Err(ChangeError::Unhealthy)
-                    } else {
-                        Ok(None)
-                    };
+                    return if self.raft.is_leader() { Err(ChangeError::Unhealthy) } else { Ok(None) };
                 }
             }
             if next.get_node(&self.context.id).is_none() {
@@ -148,12 +138,7 @@ impl MemberChanges {
             let membership = self.effective();
             if Some(index_of(&membership)) <= committed {
                 let contacts = self.context.directory.contacts();
-                let connected = contacts
-                    .borrow()
-                    .keys()
-                    .copied()
-                    .chain([self.context.id])
-                    .collect();
+                let connected = contacts.borrow().keys().copied().chain([self.context.id]).collect();
                 return Some(Roster::new(membership, &self.store, connected));
             }
             let is_settled = || {
@@ -174,26 +159,15 @@ impl MemberChanges {
         let before: BTreeSet<u64> = current.voter_ids().collect();
         let after: BTreeSet<u64> = next.voter_ids().collect();
         let moved = before.symmetric_difference(&after).count();
-        assert!(
-            moved <= 1,
-            "a change moves {moved} voters: {before:x?} to {after:x?}"
-        );
-        let unchanged = [Precondition::LastMembershipLogId {
-            last_membership_log_id: *current.log_id(),
-        }];
-        let updated = next
-            .nodes()
-            .filter(|(id, node)| current.get_node(id).is_some_and(|old| old != *node));
+        assert!(moved <= 1, "a change moves {moved} voters: {before:x?} to {after:x?}");
+        let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() }];
+        let updated = next.nodes().filter(|(id, node)| current.get_node(id).is_some_and(|old| old != *node));
         let updated: BTreeMap<_, _> = updated.map(|(id, node)| (*id, node.clone())).collect();
         let written = if updated.is_empty() {
-            self.raft
-                .append_membership(next, EntryPayload::Blank, unchanged)
-                .await
+            self.raft.append_membership(next, EntryPayload::Blank, unchanged).await
         } else {
             // `append_membership` refuses to change a node. With the same voters, this writes one entry too.
-            self.raft
-                .change_membership_if(ChangeMembers::SetNodes(updated), false, unchanged)
-                .await
+            self.raft.change_membership_if(ChangeMembers::SetNodes(updated), false, unchanged).await
         };
         let written =
             written.inspect_err(|error| tracing::debug!(%error, "membership entry was not committed"));
@@ -282,11 +256,7 @@ impl MemberChanges {
     }
 
     fn effective(&self) -> Arc<StoredMembership> {
-        self.raft
-            .server_metrics()
-            .borrow_watched()
-            .membership_config
-            .clone()
+        self.raft.server_metrics().borrow_watched().membership_config.clone()
     }
 }
 

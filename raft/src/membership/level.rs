@@ -152,10 +152,7 @@ mod tests {
             ("a", Some(newest), false),
             ("a", Some(newest + 1), false),
         ] {
-            let member = MemberRecord {
-                name: name.into(),
-                ..MemberRecord::default()
-            };
+            let member = MemberRecord { name: name.into(), ..MemberRecord::default() };
             let found = holds_back(&member, supported, FeatureLevel::MAX);
             assert_eq!(found, expected, "{name:?} {supported:?}");
         }

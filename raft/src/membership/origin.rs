@@ -90,16 +90,10 @@ impl ChangeOrigin {
         }
         let contacts = context.directory.contacts().borrow().clone();
         let connected_for = |time: Duration| -> BTreeSet<u64> {
-            let peers = contacts
-                .iter()
-                .filter(|(_, contact)| contact.since.elapsed() >= time);
+            let peers = contacts.iter().filter(|(_, contact)| contact.since.elapsed() >= time);
             peers.map(|(id, _)| *id).chain([context.id]).collect()
         };
-        let roster = Roster::new(
-            self.membership.borrow().clone(),
-            store,
-            connected_for(Duration::ZERO),
-        );
+        let roster = Roster::new(self.membership.borrow().clone(), store, connected_for(Duration::ZERO));
         let checked = roster.check_strictly(change, &connected_for(HEALTHY_AFTER));
         if let Err(error) = &checked {
             let message = match (change, error) {
@@ -135,10 +129,7 @@ impl ChangeOrigin {
         };
         let mut leadership = self.leadership.clone();
         loop {
-            let known = leadership
-                .wait_for(|now| now.leader != 0)
-                .await
-                .map(|now| now.leader);
+            let known = leadership.wait_for(|now| now.leader != 0).await.map(|now| now.leader);
             let leader = known.map_err(|_| ChangeError::Stopped)?;
             let attempt = async {
                 let response = self.send(leader, &request).await.unwrap_or_else(|error| {
@@ -167,9 +158,7 @@ impl ChangeOrigin {
         let mut connection = Connection::connect(context, leader, Purpose::Members).await?;
         connection.stop_counting();
         let (message, timeout) = (request_message(request), self.local.time_limit());
-        let reply = connection
-            .call(Kind::Change, &message, Kind::ChangeReply, timeout)
-            .await?;
+        let reply = connection.call(Kind::Change, &message, Kind::ChangeReply, timeout).await?;
         Ok(response_of(reply))
     }
 }

@@ -58,16 +58,9 @@ pub(crate) fn request_of(message: peer::ChangeRequest) -> io::Result<Request> {
         Kind::Update if !peer_urls.is_empty() => MemberChange::Update { id, peer_urls },
         Kind::AddVoter if is_whole => MemberChange::AddVoter { id, peer_urls },
         Kind::AddLearner if is_whole => MemberChange::AddLearner { id, peer_urls },
-        Kind::Replace if is_whole => MemberChange::Replace {
-            old: message.replaced,
-            id,
-            peer_urls,
-        },
+        Kind::Replace if is_whole => MemberChange::Replace { old: message.replaced, id, peer_urls },
         _ => {
-            return Err(invalid(format!(
-                "malformed membership change of kind {}",
-                message.kind
-            )));
+            return Err(invalid(format!("malformed membership change of kind {}", message.kind)));
         }
     };
     Ok(Request {
@@ -88,9 +81,7 @@ pub(crate) fn response_message(response: &Response) -> peer::ChangeReply {
         },
         Err(error) => {
             let kind = std::mem::discriminant(error);
-            let before = ERRORS
-                .iter()
-                .take_while(|other| std::mem::discriminant(*other) != kind);
+            let before = ERRORS.iter().take_while(|other| std::mem::discriminant(*other) != kind);
             peer::ChangeReply {
                 error: before.count() as u32 + 1,
                 detail: error.to_string(),
@@ -119,39 +110,17 @@ mod tests {
     fn requests_and_responses_survive_the_round_trip() {
         let (id, urls) = (7, || vec!["http://a:1".to_owned()]);
         for change in [
-            MemberChange::AddVoter {
-                id,
-                peer_urls: urls(),
-            },
-            MemberChange::AddLearner {
-                id,
-                peer_urls: urls(),
-            },
+            MemberChange::AddVoter { id, peer_urls: urls() },
+            MemberChange::AddLearner { id, peer_urls: urls() },
             MemberChange::Promote { id },
             MemberChange::Remove { id },
-            MemberChange::Update {
-                id,
-                peer_urls: urls(),
-            },
-            MemberChange::Replace {
-                old: 3,
-                id,
-                peer_urls: urls(),
-            },
+            MemberChange::Update { id, peer_urls: urls() },
+            MemberChange::Replace { old: 3, id, peer_urls: urls() },
         ] {
-            let request = Request {
-                change,
-                strict: true,
-                max_learners: 2,
-                is_repeat: true,
-            };
+            let request = Request { change, strict: true, max_learners: 2, is_repeat: true };
             assert_eq!(request_of(request_message(&request)).unwrap(), request);
         }
-        let others = [
-            Ok(None),
-            Ok(Some(9)),
-            Err(ChangeError::FeatureLevel("why".into())),
-        ];
+        let others = [Ok(None), Ok(Some(9)), Err(ChangeError::FeatureLevel("why".into()))];
         for response in ERRORS.iter().cloned().map(Err).chain(others) {
             assert_eq!(response_of(response_message(&response)), response);
         }
@@ -161,15 +130,7 @@ mod tests {
     fn a_member_without_id_or_urls_is_refused() {
         for (kind, id, urls) in [(1, 0, 1), (2, 7, 0), (5, 7, 0), (6, 0, 1), (0, 7, 1), (99, 7, 1)] {
             let urls = vec!["http://a:1".to_owned(); urls];
-            assert!(
-                request_of(peer::ChangeRequest {
-                    kind,
-                    id,
-                    urls,
-                    ..Default::default()
-                })
-                .is_err()
-            );
+            assert!(request_of(peer::ChangeRequest { kind, id, urls, ..Default::default() }).is_err());
         }
     }
 }

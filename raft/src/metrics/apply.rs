@@ -68,10 +68,7 @@ impl<'a> Tally<'a> {
         if let Some((CommandId::NONE, operation)) = kinds(proposals).next_operation() {
             counts[operation as usize][1] = 1;
         }
-        Self {
-            commands: kinds(proposals),
-            counts,
-        }
+        Self { commands: kinds(proposals), counts }
     }
 
     /// Counts the outcome of a command. Outcomes must arrive in the order of the proposals.
@@ -96,11 +93,7 @@ mod tests {
     use super::*;
 
     fn proposal(seq: u64, command: Command) -> Proposal {
-        let id = CommandId {
-            origin: 1,
-            session: 1,
-            seq,
-        };
+        let id = CommandId { origin: 1, session: 1, seq };
         Proposal { id, low: 1, command }
     }
 
@@ -114,13 +107,7 @@ mod tests {
     fn a_lease_checkpoint_is_counted_without_an_outcome() {
         let checkpoint = Proposal {
             id: CommandId::NONE,
-            ..proposal(
-                0,
-                Command::CheckpointLeases {
-                    term: 1,
-                    leases: Vec::new(),
-                },
-            )
+            ..proposal(0, Command::CheckpointLeases { term: 1, leases: Vec::new() })
         };
         let metrics = ApplyMetrics::default();
         let exported = metrics.labelled().count();
@@ -148,19 +135,12 @@ mod tests {
             (5, Ok(Applied::Put { prev_kv: None })),
         ] {
             let (revision, term) = (1, 1);
-            let outcome = Outcome {
-                revision,
-                term,
-                result,
-            };
+            let outcome = Outcome { revision, term, result };
             tally.outcome(proposals[seq - 1].id, &outcome);
         }
         let metrics = ApplyMetrics::default();
         metrics.observe(&tally, Duration::from_millis(8));
-        assert_eq!(
-            counts(&metrics),
-            [("Put", false, 1), ("Put", true, 2), ("Compaction", true, 1)]
-        );
+        assert_eq!(counts(&metrics), [("Put", false, 1), ("Put", true, 2), ("Compaction", true, 1)]);
         let sums = metrics.labelled().map(|(.., histogram)| histogram.sum());
         assert_eq!(sums.sum::<Duration>(), Duration::from_millis(8));
     }

@@ -131,10 +131,7 @@ impl PeerContext {
         theirs: Option<HistoryReport>,
         since: Instant,
     ) -> Exchange<'r> {
-        Exchange {
-            is_response: true,
-            ..self.request_of(peer, report, theirs, since)
-        }
+        Exchange { is_response: true, ..self.request_of(peer, report, theirs, since) }
     }
 }
 
@@ -238,18 +235,11 @@ impl Connection {
         purpose: Purpose,
     ) -> io::Result<Self> {
         let urls = context.directory.urls(target);
-        let mut last = io::Error::new(
-            io::ErrorKind::NotFound,
-            format!("member {target:x} has no peer URL"),
-        );
+        let mut last = io::Error::new(io::ErrorKind::NotFound, format!("member {target:x} has no peer URL"));
         let mut untried = urls.iter();
         let mut attempts = FuturesUnordered::new();
         loop {
-            attempts.extend(
-                untried
-                    .next()
-                    .map(|url| Self::dial(context, target, url, None, purpose)),
-            );
+            attempts.extend(untried.next().map(|url| Self::dial(context, target, url, None, purpose)));
             tokio::select! {
                 biased;
                 attempt = attempts.next() => match attempt {
@@ -304,10 +294,7 @@ impl Connection {
         };
         writer.put(Kind::Hello, &hello);
         writer.flush_within(context.hello_timeout).await?;
-        let frame = reader
-            .require_within(context.hello_timeout)
-            .await
-            .map_err(blame_guess)?;
+        let frame = reader.require_within(context.hello_timeout).await.map_err(blame_guess)?;
         let answer: peer::Hello = frame.expect(Kind::Hello).map_err(blame_guess)?;
         let is_target = (answer.cluster_id, answer.from) == (context.cluster_id, target);
         if guess.is_some() && !is_target {
@@ -317,11 +304,7 @@ impl Connection {
             return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));
         }
         context.check_release_of(&answer).map_err(io::Error::other)?;
-        if answer.removed
-            && context
-                .amnesia
-                .believes_removal(target, answer.history.unwrap_or_default())
-        {
+        if answer.removed && context.amnesia.believes_removal(target, answer.history.unwrap_or_default()) {
             context.directory.declare_removed();
         }
         // A refusal with a report may be the evidence that this member has lost state.
@@ -334,10 +317,7 @@ impl Connection {
             return Err(invalid(format!("{url} refused: {}", answer.refusal)));
         }
         if !is_target {
-            return Err(invalid(format!(
-                "{url} is member {:x}, not {target:x}",
-                answer.from
-            )));
+            return Err(invalid(format!("{url} is member {:x}, not {target:x}", answer.from)));
         }
         context.directory.connected(target, answer.feature_level_max);
         Ok(Self {

@@ -95,9 +95,7 @@ impl Directory {
     /// Returns the name that member `id` has published, or else the one in `--initial-cluster`.
     pub(super) fn name(&self, id: u64) -> Option<String> {
         let published = self.store.members().into_iter().find(|member| member.id == id);
-        let name = published
-            .map(|member| member.name)
-            .filter(|name| !name.is_empty());
+        let name = published.map(|member| member.name).filter(|name| !name.is_empty());
         name.or_else(|| {
             let urls = self.members().get_node(&id)?.urls.clone();
             urls.iter().find_map(|url| self.names_by_url.get(url)).cloned()
@@ -166,21 +164,14 @@ impl Directory {
         self.contacts.send_if_modified(|contacts| {
             let known = contacts.get(&peer).copied();
             let since = known.map_or_else(Instant::now, |known| known.since);
-            contacts.insert(
-                peer,
-                Contact {
-                    since,
-                    feature_level_max,
-                },
-            );
+            contacts.insert(peer, Contact { since, feature_level_max });
             known.is_none_or(|known| known.feature_level_max != feature_level_max)
         });
     }
 
     /// Records that `peer` cannot be reached, or is not a member any more. Returns whether it was connected.
     pub(crate) fn disconnected(&self, peer: u64) -> bool {
-        self.contacts
-            .send_if_modified(|contacts| contacts.remove(&peer).is_some())
+        self.contacts.send_if_modified(|contacts| contacts.remove(&peer).is_some())
     }
 
     /// Records why `peer` cannot be reached, and drops the causes of former members.
@@ -217,9 +208,7 @@ impl Directory {
     pub(crate) fn has_quorum_without(&self, peer: u64) -> bool {
         let voters: Vec<u64> = voters_of(&self.members()).collect();
         let contacts = self.contacts.borrow();
-        let present = voters
-            .iter()
-            .filter(|id| **id == self.id || **id != peer && contacts.contains_key(id));
+        let present = voters.iter().filter(|id| **id == self.id || **id != peer && contacts.contains_key(id));
         voters == [self.id] || self.has_leader.load(Ordering::Relaxed) && 2 * present.count() > voters.len()
     }
 

@@ -66,11 +66,7 @@ mod tests {
     #[tokio::test]
     async fn every_request_gets_the_fixed_response_whose_length_is_right() {
         let with_body = format!("POST /raft HTTP/1.1\r\n\r\n{}", "x".repeat(100_000));
-        for request in [
-            "GET /version HTTP/1.1\r\n\r\n",
-            "OPTIONS * HTTP/1.0\r\n\r\n",
-            &with_body,
-        ] {
+        for request in ["GET /version HTTP/1.1\r\n\r\n", "OPTIONS * HTTP/1.0\r\n\r\n", &with_body] {
             assert_eq!(exchange(request.as_bytes()).await.1, NOT_FOUND);
         }
         let (head, body) = NOT_FOUND.split_once("\r\n\r\n").unwrap();

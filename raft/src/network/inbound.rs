@@ -18,12 +18,7 @@ pub(crate) struct Inbound {
 impl Inbound {
     /// Wraps the halves of a connection. It sends keepalives at `ticks`.
     pub(crate) fn new(reader: FrameReader, writer: FrameWriter, ticks: Interval) -> Self {
-        Self {
-            reader,
-            writer,
-            ticks,
-            counted: (0, 0),
-        }
+        Self { reader, writer, ticks, counted: (0, 0) }
     }
 
     /// Returns the next frame, or `None` if the connection has ended. It is cancel safe.

@@ -68,13 +68,7 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
         link: Arc<Link>,
         observe: O,
     ) -> Self {
-        Self {
-            context,
-            peer,
-            purpose,
-            link,
-            observe: Mutex::new(observe),
-        }
+        Self { context, peer, purpose, link, observe: Mutex::new(observe) }
     }
 
     /// Runs until it is aborted.
@@ -82,10 +76,7 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
         if self.purpose != Purpose::Incarnations {
             self.context.amnesia.admitted().await;
         }
-        let mut backoff = Backoff {
-            pause: REDIAL_PAUSE_MIN,
-            next_dial: Instant::now(),
-        };
+        let mut backoff = Backoff { pause: REDIAL_PAUSE_MIN, next_dial: Instant::now() };
         let mut replacement = None;
         loop {
             let connection = match replacement.take() {
@@ -125,10 +116,7 @@ impl<O: FnMut(Event<'_>)> Keeper<O> {
             self.observe.lock()(Event::Up(session));
             session.until(Status::Silent).await;
             drop(counted);
-            self.set_down(&io::Error::new(
-                io::ErrorKind::TimedOut,
-                "the connection is silent",
-            ));
+            self.set_down(&io::Error::new(io::ErrorKind::TimedOut, "the connection is silent"));
             session.until_usable().await;
         }
     }

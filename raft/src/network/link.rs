@@ -78,10 +78,7 @@ pub(crate) struct Link {
 impl Link {
     /// Returns the session, if the connection works.
     pub(crate) fn session(&self) -> Option<Arc<Session>> {
-        self.working
-            .borrow()
-            .clone()
-            .filter(|session| !session.is_closed())
+        self.working.borrow().clone().filter(|session| !session.is_closed())
     }
 
     /// Waits until the connection works, and returns its session.

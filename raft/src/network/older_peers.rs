@@ -38,11 +38,7 @@ impl OlderPeers {
     pub(crate) async fn refused(&self, hello: &peer::Hello) {
         let mut peers = self.0.subscribe();
         // The sender is a field of `self`, so the channel stays open.
-        drop(
-            peers
-                .wait_for(|peers| peers.get(&hello.from).is_some_and(|old| old.has_sent(hello)))
-                .await,
-        );
+        drop(peers.wait_for(|peers| peers.get(&hello.from).is_some_and(|old| old.has_sent(hello))).await);
     }
 }
 
@@ -69,12 +65,7 @@ impl PeerContext {
         }
         let release: String = release.chars().take(RELEASE_CHARS_MAX).collect();
         let directory = &self.directory;
-        let label = |id| {
-            format!(
-                "member {}",
-                directory.name(id).unwrap_or_else(|| format!("{id:x}"))
-            )
-        };
+        let label = |id| format!("member {}", directory.name(id).unwrap_or_else(|| format!("{id:x}")));
         let refusal = OlderPeer {
             cluster_id: self.cluster_id,
             release: release.clone(),

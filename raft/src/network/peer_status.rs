@@ -112,11 +112,7 @@ impl PeerStatuses {
             resumes_from: self.resumes_from(),
             archive_retention: self.archive_retention.load(Ordering::Relaxed),
             compacted: self.store.compacted().unwrap_or(0),
-            ring_began_at: self
-                .store
-                .event_ring()
-                .began_at()
-                .unwrap_or_else(|| self.store.revision() + 1),
+            ring_began_at: self.store.event_ring().began_at().unwrap_or_else(|| self.store.revision() + 1),
         }
     }
 
@@ -132,10 +128,7 @@ impl PeerStatuses {
     pub(crate) fn set_unable(&self, is_unable: bool) {
         if is_unable {
             let resumes_from = self.resumes_from();
-            *self.outage.lock() = Some(Outage {
-                resumes_from,
-                ended: None,
-            });
+            *self.outage.lock() = Some(Outage { resumes_from, ended: None });
         } else if let Some(outage) = &mut *self.outage.lock() {
             outage.ended = Some(Instant::now());
         }
@@ -150,22 +143,15 @@ impl PeerStatuses {
         let own = outage.filter(|outage| {
             !peers.is_empty() && outage.ended.is_none_or(|at| at.elapsed() < OWN_WATCHERS_EXPECTED)
         });
-        let recent = peers
-            .values()
-            .filter(|peer| peer.at.elapsed() < PEERS_WATCHERS_EXPECTED);
+        let recent = peers.values().filter(|peer| peer.at.elapsed() < PEERS_WATCHERS_EXPECTED);
         let revisions = recent.filter_map(|peer| peer.resumes_from);
-        self.store
-            .save_events_from(revisions.chain(own.and_then(|own| own.resumes_from)).min());
+        self.store.save_events_from(revisions.chain(own.and_then(|own| own.resumes_from)).min());
     }
 
     /// Returns the highest index that any member is known to have applied.
     pub(crate) fn applied_anywhere(&self) -> u64 {
         let own = self.applied();
-        self.peers
-            .lock()
-            .values()
-            .map(|peer| peer.applied)
-            .fold(own, u64::max)
+        self.peers.lock().values().map(|peer| peer.applied).fold(own, u64::max)
     }
 
     /// Records the response of `peer`. `expected` is [`Self::applied_anywhere`] from before the request, so

@@ -327,12 +327,8 @@ impl Session {
                 continue;
             }
             let mut queue = self.queue.lock();
-            let Some(Owed {
-                bytes,
-                receiver,
-                confirms,
-                ..
-            }) = queue.owed.pop_front().filter(|owed| owed.kind == frame.kind)
+            let Some(Owed { bytes, receiver, confirms, .. }) =
+                queue.owed.pop_front().filter(|owed| owed.kind == frame.kind)
             else {
                 return Err(invalid(format!("unexpected {:?} frame", frame.kind)));
             };
@@ -358,11 +354,7 @@ impl Session {
             let is_quiet = total == seen;
             seen = total;
             self.queue.lock().tick(is_quiet);
-            quiet_ticks = if is_quiet {
-                quiet_ticks.saturating_add(1)
-            } else {
-                0
-            };
+            quiet_ticks = if is_quiet { quiet_ticks.saturating_add(1) } else { 0 };
             // The peer acknowledges any bytes, so the frames that fill the queue are probes enough.
             if is_quiet && self.has_capacity() {
                 drop(self.send(Kind::Alive, ()));
@@ -462,10 +454,7 @@ mod tests {
             let second = session.request(Kind::VoteCheck, check(2)).unwrap();
             echo(&mut inbound).await;
             echo(&mut inbound).await;
-            assert_eq!(
-                second.await.unwrap().message::<peer::VoteCheck>().unwrap(),
-                check(2)
-            );
+            assert_eq!(second.await.unwrap().message::<peer::VoteCheck>().unwrap(), check(2));
         })
         .await;
     }

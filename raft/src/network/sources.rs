@@ -100,11 +100,7 @@ impl Sources {
             };
             sources.push((source, connections + 1));
         });
-        Connected {
-            sources: self,
-            peer,
-            address,
-        }
+        Connected { sources: self, peer, address }
     }
 
     /// Returns the address from which `peer` has connected most recently, unless it has proved wrong. Older

@@ -39,12 +39,7 @@ impl CatchUp {
         }
         let began = Instant::now();
         let mut progress = Progress::new(applied(), began);
-        let is_member = || {
-            self.store
-                .members()
-                .iter()
-                .any(|member| member.id == self.context.id)
-        };
+        let is_member = || self.store.members().iter().any(|member| member.id == self.context.id);
         while applied() < self.evidence.leader_commit() || !is_member() {
             let (applied, committed) = (applied(), self.evidence.leader_commit());
             let has_snapshot = self.peers().any(|peer| peer.snapshots_arriving.get() > 0);
@@ -77,13 +72,7 @@ impl CatchUp {
     }
 
     fn peers(&self) -> impl Iterator<Item = Arc<PeerMetrics>> {
-        let ids: Vec<u64> = self
-            .context
-            .directory
-            .members()
-            .nodes()
-            .map(|(id, _)| *id)
-            .collect();
+        let ids: Vec<u64> = self.context.directory.members().nodes().map(|(id, _)| *id).collect();
         let others = ids.into_iter().filter(|id| *id != self.context.id);
         others.map(|id| self.context.metrics.peer(id))
     }

@@ -91,31 +91,20 @@ impl ConsistencyCheck {
                 continue;
             };
             let voters: Vec<u64> = self.context.directory.members().voter_ids().collect();
-            let peers: Vec<u64> = voters
-                .iter()
-                .copied()
-                .filter(|id| *id != self.context.id)
-                .collect();
+            let peers: Vec<u64> = voters.iter().copied().filter(|id| *id != self.context.id).collect();
             connections.retain(|id, _| peers.contains(id));
             let mut others = self.ask(&peers, &mut connections, at.index).await;
             // A snapshot has replaced that state meanwhile.
             if self.hashes.at(at.index).is_none_or(|(now, _)| now != at)
-                && self
-                    .hashes
-                    .newest()
-                    .is_some_and(|(now, _)| restore::lies_between(at, now))
+                && self.hashes.newest().is_some_and(|(now, _)| restore::lies_between(at, now))
             {
                 continue;
             }
             // States that a restore has parted are not comparable. The leader's log stops the member that is
             // ahead.
             others.retain(|(_, (term, _))| !restore::are_parted(at.term, *term));
-            let verdict = evaluate(
-                (at.term, hash),
-                peers.len() < voters.len(),
-                &others,
-                voters.len() / 2 + 1,
-            );
+            let verdict =
+                evaluate((at.term, hash), peers.len() < voters.len(), &others, voters.len() / 2 + 1);
             let quarantine = &self.context.quarantine;
             match verdict {
                 Verdict::Confirmed(differing) => {
@@ -217,18 +206,10 @@ impl ConsistencyCheck {
             Some(connection) => connection,
             None => Connection::connect(&self.context, id, Purpose::Agreement).await?,
         };
-        let request = peer::StateHashRequest {
-            index,
-            formula: FORMULA,
-        };
+        let request = peer::StateHashRequest { index, formula: FORMULA };
         let asked = Instant::now();
         let reply = connection
-            .call(
-                Kind::StateHash,
-                &request,
-                Kind::StateHashReply,
-                self.context.reply_timeout,
-            )
+            .call(Kind::StateHash, &request, Kind::StateHashReply, self.context.reply_timeout)
             .await?;
         self.context.metrics.peer(id).round_trip.observe(asked.elapsed());
         Ok((connection, reply))

@@ -28,13 +28,7 @@ enum Logged {
 
 impl ContactLog {
     pub(super) fn new(context: Arc<PeerContext>, peer: u64, purpose: Purpose) -> Self {
-        Self {
-            context,
-            peer,
-            purpose,
-            logged: None,
-            has_logged_wait: false,
-        }
+        Self { context, peer, purpose, logged: None, has_logged_wait: false }
     }
 
     /// Acts on one event of the link.
@@ -44,9 +38,7 @@ impl ContactLog {
             Event::Up(session) => {
                 self.log(Logged::Established, None);
                 if carries_reports {
-                    self.context
-                        .directory
-                        .connected(self.peer, session.feature_level_max);
+                    self.context.directory.connected(self.peer, session.feature_level_max);
                 }
             }
             Event::Down(error) => {
@@ -61,14 +53,7 @@ impl ContactLog {
                     self.disconnected(error);
                 }
                 let is_foreign = error.to_string() == CLUSTER_ID_MISMATCH;
-                self.log(
-                    if is_foreign {
-                        Logged::OtherCluster
-                    } else {
-                        Logged::Unreachable
-                    },
-                    Some(error),
-                );
+                self.log(if is_foreign { Logged::OtherCluster } else { Logged::Unreachable }, Some(error));
             }
         }
     }
@@ -83,10 +68,8 @@ impl ContactLog {
         if !is_worth_logging || self.logged.replace(state) == Some(state) {
             return;
         }
-        let (remote_peer_id, remote_peer) = (
-            format!("{:x}", self.peer),
-            self.context.directory.label(self.peer),
-        );
+        let (remote_peer_id, remote_peer) =
+            (format!("{:x}", self.peer), self.context.directory.label(self.peer));
         let (purpose, error) = (self.purpose, error.map(ToString::to_string));
         match state {
             Logged::Established => tracing::info!(
@@ -95,13 +78,9 @@ impl ContactLog {
                 ?purpose,
                 "established TCP streaming connection with remote peer"
             ),
-            Logged::Unreachable => tracing::warn!(
-                remote_peer_id,
-                remote_peer,
-                ?purpose,
-                error,
-                "cannot reach remote peer"
-            ),
+            Logged::Unreachable => {
+                tracing::warn!(remote_peer_id, remote_peer, ?purpose, error, "cannot reach remote peer")
+            }
             Logged::OtherCluster => tracing::warn!(
                 remote_peer_id,
                 remote_peer,
@@ -112,9 +91,7 @@ impl ContactLog {
     }
 
     fn disconnected(&mut self, error: &io::Error) {
-        let PeerContext {
-            amnesia, directory, ..
-        } = &*self.context;
+        let PeerContext { amnesia, directory, .. } = &*self.context;
         amnesia.unreachable(self.peer);
         directory.failed(self.peer, error.to_string());
         let remote_peer_id = format!("{:x}", self.peer);

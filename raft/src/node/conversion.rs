@@ -66,21 +66,12 @@ impl Conversion {
             }
             if !database.needs_rewrite && stale_until.is_none() {
                 if let Some(took) = began.take().map(|began: Instant| began.elapsed()) {
-                    tracing::info!(
-                        compression,
-                        "encryption-key" = key(),
-                        ?took,
-                        "converted the stored data"
-                    );
+                    tracing::info!(compression, "encryption-key" = key(), ?took, "converted the stored data");
                 }
                 continue;
             }
             began.get_or_insert_with(|| {
-                tracing::info!(
-                    compression,
-                    "encryption-key" = key(),
-                    "converting the stored data"
-                );
+                tracing::info!(compression, "encryption-key" = key(), "converting the stored data");
                 Instant::now()
             });
             let step = self.advance(database.needs_rewrite, stale_until, &mut backoff);

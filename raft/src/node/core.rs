@@ -47,8 +47,7 @@ pub(super) fn raft_config(config: &NodeConfig) -> Result<Config, Fault> {
         backoff: Some("50ms 100ms ..200ms".to_owned()),
         ..Config::default()
     };
-    raft.validate()
-        .map_err(|error| unusable(&config.data_dir, format!("consensus settings: {error}")))
+    raft.validate().map_err(|error| unusable(&config.data_dir, format!("consensus settings: {error}")))
 }
 
 /// Runs `relay` until openraft's core stops, and then raises a fault. A member without the core must exit

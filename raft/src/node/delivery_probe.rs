@@ -67,11 +67,8 @@ impl DeliveryProbe {
     /// Sends a padded keepalive to `leader`, and waits for the response to a request behind it. The probe has
     /// a connection of its own, because a lost packet holds up everything that follows it.
     async fn send_probe(&self, leader: u64) -> io::Result<()> {
-        let Connection {
-            mut reader,
-            mut writer,
-            ..
-        } = Connection::connect(&self.context, leader, Purpose::Forward).await?;
+        let Connection { mut reader, mut writer, .. } =
+            Connection::connect(&self.context, leader, Purpose::Forward).await?;
         writer.put_bytes(Kind::Alive, &[0; PROBE_BYTES]);
         writer.put(Kind::ReadIndex, &peer::ReadIndexRequest::default());
         let exchange = async {

@@ -174,27 +174,19 @@ pub(super) async fn request_reports(
     session: &Session,
 ) -> io::Result<peer::IncarnationReport> {
     let response = session.request(Kind::IncarnationReport, context.periodic_report_for(peer))?;
-    response
-        .await
-        .map_err(|_| ended())?
-        .expect(Kind::IncarnationReport)
+    response.await.map_err(|_| ended())?.expect(Kind::IncarnationReport)
 }
 
 async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Result<()> {
     let (guard, health, statuses) = (&context.amnesia, &context.health, &context.directory.statuses);
     let (expected, began) = (statuses.applied_anywhere(), Instant::now());
     let report = request_reports(context, peer, session).await?;
-    context
-        .check_release(peer, &report.release, Some(&report))
-        .map_err(io::Error::other)?;
+    context.check_release(peer, &report.release, Some(&report)).map_err(io::Error::other)?;
     health.responded(peer, report.health.clone().unwrap_or_default(), began.elapsed());
     let exchange = context.response_of(peer, &report, report.history, began);
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);
     met.await.map_err(invalid)?;
     statuses.record(peer, &report, expected);
-    context
-        .directory
-        .bulletin
-        .receive(peer, report.bulletin, Some(began));
+    context.directory.bulletin.receive(peer, report.bulletin, Some(began));
     Ok(())
 }

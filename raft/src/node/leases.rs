@@ -79,12 +79,7 @@ impl Node {
         let batch = Batch::of(std::iter::once(&proposal));
         let (responder, committed, _applied) = ProgressResponder::new();
         self.leads(term).is_some()
-            && self
-                .inner
-                .raft
-                .client_write_ff(batch, Some(responder))
-                .await
-                .is_ok()
+            && self.inner.raft.client_write_ff(batch, Some(responder)).await.is_ok()
             && committed.await.is_ok_and(|id| position(&id).term == term)
     }
 

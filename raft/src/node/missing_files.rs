@@ -55,13 +55,7 @@ pub(super) struct FileCheck {
 
 impl FileCheck {
     pub(super) fn new(log: LogStorage, store: StoreReader, storage: StorageThread) -> Self {
-        Self {
-            log,
-            store,
-            storage,
-            due: Instant::now(),
-            was_missing: false,
-        }
+        Self { log, store, storage, due: Instant::now(), was_missing: false }
     }
 
     /// Returns the next check, which may block on the disk. It does nothing unless one is due.
@@ -70,11 +64,7 @@ impl FileCheck {
             self.due = Instant::now() + CHECK_EVERY;
             (self.log.clone(), self.store.clone(), self.storage.clone())
         });
-        move || {
-            parts.map_or(Finding::Unknown, |(log, store, storage)| {
-                check(&log, &store, &storage)
-            })
-        }
+        move || parts.map_or(Finding::Unknown, |(log, store, storage)| check(&log, &store, &storage))
     }
 
     /// Stops or resumes the log according to the `finding` of a check.
@@ -117,9 +107,7 @@ fn check(log: &LogStorage, store: &StoreReader, storage: &StorageThread) -> Find
         }
     };
     match of_database() {
-        Finding::Missing(_) => storage
-            .between_steps(STEP_WAIT_MAX, of_database)
-            .unwrap_or_default(),
+        Finding::Missing(_) => storage.between_steps(STEP_WAIT_MAX, of_database).unwrap_or_default(),
         finding => finding,
     }
 }

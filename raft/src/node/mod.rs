@@ -155,9 +155,7 @@ impl Node {
     /// member's.
     pub async fn start(environment: Environment, config: NodeConfig) -> Result<Self, Fault> {
         let inner = start::boxed(environment, config).await?;
-        Ok(Self {
-            inner: Arc::new(inner),
-        })
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Returns this member's id.
@@ -253,11 +251,7 @@ impl Node {
     /// database without its free space. Returns `false` if the member stops first. Dropping the future
     /// restores the pacing.
     pub async fn reclaim_space(&self) -> bool {
-        self.inner
-            .storage
-            .defragment(self.reader().compacted())
-            .await
-            .is_some()
+        self.inner.storage.defragment(self.reader().compacted()).await.is_some()
     }
 
     /// Returns this node's current view of the cluster. It performs no I/O.
@@ -376,9 +370,7 @@ impl Node {
     /// the events of a compaction that this member misses.
     pub fn report_client_failover(&self, is_enabled: bool) {
         let statuses = &self.inner.changes.local.context.directory.statuses;
-        statuses
-            .moves_watchers
-            .store(is_enabled, std::sync::atomic::Ordering::Relaxed);
+        statuses.moves_watchers.store(is_enabled, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Tells the peers how long this member keeps archived changes, so that none of them prunes earlier.
@@ -415,11 +407,7 @@ impl Node {
     /// Returns the receiver of the lease changes that apply makes. There is one consumer: a second call
     /// returns a closed channel.
     pub fn lease_changes(&self) -> mpsc::UnboundedReceiver<LeaseChange> {
-        self.inner
-            .lease_changes
-            .lock()
-            .take()
-            .unwrap_or_else(|| mpsc::unbounded_channel().1)
+        self.inner.lease_changes.lock().take().unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 
     /// Registers the handler of calls to the leader, from this member and from others.
@@ -445,10 +433,7 @@ impl Node {
     /// Returns the ids of the members that were added as voters and are not promoted yet.
     pub fn joining_voters(&self) -> Vec<u64> {
         let applied = self.inner.changes.membership.borrow();
-        Role::JoiningVoter
-            .members(applied.membership())
-            .into_iter()
-            .collect()
+        Role::JoiningVoter.members(applied.membership()).into_iter().collect()
     }
 
     /// Changes the membership, and returns the members after the change. It works on every member and retries
@@ -471,10 +456,7 @@ impl Node {
         self.inner.changes.local.context.quarantine.lifted().await;
         let mut server = self.inner.raft.server_metrics();
         loop {
-            let role = Role::of(
-                server.borrow_and_update().membership_config.membership(),
-                self.id(),
-            );
+            let role = Role::of(server.borrow_and_update().membership_config.membership(), self.id());
             if matches!(role, Some(Role::Voter | Role::Learner)) {
                 return;
             }
@@ -539,12 +521,7 @@ impl Node {
     /// if this node leads a cluster of several voters. It gives up after 5 s, or when too few voters are
     /// connected, and only logs a failure.
     pub async fn hand_over(&self) {
-        self.inner
-            .changes
-            .local
-            .transfer
-            .hand_over(ElectionReason::Shutdown)
-            .await;
+        self.inner.changes.local.transfer.hand_over(ElectionReason::Shutdown).await;
     }
 
     /// Returns the timeout of proposals and reads: 5 s plus two election timeouts.

@@ -51,9 +51,7 @@ impl Node {
             status: self.peer_status(record.id),
             record,
         };
-        PeerView {
-            members: self.members().into_iter().map(view).collect(),
-        }
+        PeerView { members: self.members().into_iter().map(view).collect() }
     }
 }
 
@@ -110,18 +108,13 @@ mod tests {
     /// connected, and the first is this member.
     fn view(letters: &str) -> PeerView {
         let member = |(place, letter): (usize, char)| MemberView {
-            record: MemberRecord {
-                is_learner: letter.eq_ignore_ascii_case(&'l'),
-                ..MemberRecord::default()
-            },
+            record: MemberRecord { is_learner: letter.eq_ignore_ascii_case(&'l'), ..MemberRecord::default() },
             is_self: place == 0,
             is_joining: letter.eq_ignore_ascii_case(&'j'),
             is_connected: letter.is_uppercase(),
             status: None,
         };
-        PeerView {
-            members: letters.chars().enumerate().map(member).collect(),
-        }
+        PeerView { members: letters.chars().enumerate().map(member).collect() }
     }
 
     #[test]

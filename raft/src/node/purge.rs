@@ -71,10 +71,7 @@ impl Retention {
         let most = Some(self.files_max.saturating_mul(self.segment_bytes)).filter(|bytes| *bytes > 0)?;
         let database = database_bytes.max(self.segment_bytes);
         let for_followers = database.saturating_mul(DATABASES_FOR_FOLLOWERS);
-        Some((
-            database.min(most),
-            for_followers.min(most.saturating_mul(FILES_FOR_FOLLOWERS)),
-        ))
+        Some((database.min(most), for_followers.min(most.saturating_mul(FILES_FOR_FOLLOWERS))))
     }
 
     /// Whether the log is larger than what is kept for a follower.
@@ -115,9 +112,7 @@ pub(super) fn matched_indexes(raft: &Raft) -> BTreeMap<u64, u64> {
     let data = raft.data_metrics();
     let data = data.borrow_watched();
     let members = data.replication.iter().flatten();
-    members
-        .map(|(member, matched)| (*member, matched.as_ref().map_or(0, |id| id.index())))
-        .collect()
+    members.map(|(member, matched)| (*member, matched.as_ref().map_or(0, |id| id.index()))).collect()
 }
 
 /// Takes the next step towards a durable checkpoint at `index` and a log without the entries up to it.
@@ -126,10 +121,7 @@ pub(super) async fn purge_through(raft: &Raft, storage: &StorageThread, index: u
     let (snapshot, purged) = {
         let data = raft.data_metrics();
         let data = data.borrow_watched();
-        (
-            data.snapshot.map(|id| id.index()),
-            data.purged.map(|id| id.index()),
-        )
+        (data.snapshot.map(|id| id.index()), data.purged.map(|id| id.index()))
     };
     if snapshot < Some(index) {
         storage.checkpoint().await;
@@ -212,31 +204,20 @@ pub(super) async fn purge_log(
         // The log is kept for a follower that has just received a snapshot. But if that follower falls
         // further behind by more than the size of a snapshot, sending another snapshot is cheaper.
         let setback_bytes_max = database_bytes.max(retention.segment_bytes);
-        let spared = usual
-            .max(by_space)
-            .map(|usual| receivers.limit(usual, setback_bytes_max, replicated));
+        let spared = usual.max(by_space).map(|usual| receivers.limit(usual, setback_bytes_max, replicated));
         // The configured limits are exceeded for the sake of such a follower. The limits on file descriptors
         // and disk space are not.
         let most = retention.segments_max.saturating_mul(retention.segment_bytes);
-        let by_bytes = beyond_bytes(slowest)
-            .min(spared.max(log.newest_beyond_bytes(most)))
-            .max(by_space);
+        let by_bytes = beyond_bytes(slowest).min(spared.max(log.newest_beyond_bytes(most))).max(by_space);
         if by_space.is_some_and(|index| receivers.release_below(index.min(at.index))) {
             tracing::warn!("the disk has no room for the log that a follower needs after its snapshot");
         }
-        let by_count = if is_due || is_idle {
-            by_count.min(spared)
-        } else {
-            None
-        };
+        let by_count = if is_due || is_idle { by_count.min(spared) } else { None };
         // No limit may purge beyond the checkpoint, even on a full disk. Recovery replays the entries after
         // it. `by_count` is derived from the checkpoint, so only `by_bytes` needs the bound.
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
         let upto = upto.filter(|index| Some(*index) > purged);
-        debug_assert!(
-            upto <= Some(at.index),
-            "purging {upto:?}, beyond the checkpoint at {at}"
-        );
+        debug_assert!(upto <= Some(at.index), "purging {upto:?}, beyond the checkpoint at {at}");
         if let Some(upto) = upto {
             receivers.purging(upto);
         } else if !is_due {
@@ -251,10 +232,7 @@ pub(super) async fn purge_log(
         let Some(upto) = upto else { continue };
         // openraft purges no further than its snapshot, which it builds in the background.
         let wait = raft.wait(Some(SNAPSHOT_WAIT_MAX));
-        let covered = wait.metrics(
-            |now| now.snapshot.is_some_and(|id| id.index() >= upto),
-            "snapshot",
-        );
+        let covered = wait.metrics(|now| now.snapshot.is_some_and(|id| id.index() >= upto), "snapshot");
         if covered.await.is_err() {
             continue;
         }

@@ -22,14 +22,7 @@ impl Node {
     /// Returns the number of log entries that `member` has yet to apply, as far as this member knows. It is
     /// `None` for a peer that has sent no report since this member started.
     pub fn lag_entries(&self, member: u64) -> Option<u64> {
-        let newest = self
-            .inner
-            .changes
-            .local
-            .context
-            .directory
-            .statuses
-            .applied_anywhere();
+        let newest = self.inner.changes.local.context.directory.statuses.applied_anywhere();
         if member == self.id() {
             let status = self.status();
             return Some(newest.max(status.committed) - status.applied);

@@ -31,9 +31,7 @@ impl RollCall for StandingConnections {
         Box::pin(async move {
             let context = context?;
             let calling = call(&context, peer, awaits_first_dial);
-            tokio::time::timeout(timeout(&context, peer), calling)
-                .await
-                .ok()?
+            tokio::time::timeout(timeout(&context, peer), calling).await.ok()?
         })
     }
 }
@@ -63,8 +61,6 @@ async fn call(
 fn timeout(context: &PeerContext, peer: u64) -> Duration {
     let longest = context.health.election_timeout.max(EXCHANGE_EVERY);
     let last = context.directory.statuses.get(peer);
-    let overdue = last.map_or(Duration::ZERO, |last| {
-        last.at.elapsed().saturating_sub(EXCHANGE_EVERY)
-    });
+    let overdue = last.map_or(Duration::ZERO, |last| last.at.elapsed().saturating_sub(EXCHANGE_EVERY));
     longest.saturating_sub(overdue).max(longest / 10)
 }

@@ -57,19 +57,11 @@ pub(crate) struct SpaceState {
 impl SpaceState {
     /// Measures the database as the quota counts it.
     fn data(&self, store: &StoreReader) -> Data {
-        let is_deleting = store
-            .compacted()
-            .is_some_and(|revision| !store.compaction_finished(revision));
+        let is_deleting = store.compacted().is_some_and(|revision| !store.compaction_finished(revision));
         // In this order, a put between the two reads counts as live, and not as history.
         let (in_use_bytes, live_bytes) = (store.projected_in_use(), store.live_in_use().into_inner());
         let has_alarm = !store.quota_alarms().is_empty();
-        Data {
-            quota_bytes: *self.quota_bytes.lock(),
-            in_use_bytes,
-            live_bytes,
-            has_alarm,
-            is_deleting,
-        }
+        Data { quota_bytes: *self.quota_bytes.lock(), in_use_bytes, live_bytes, has_alarm, is_deleting }
     }
 }
 
@@ -149,10 +141,7 @@ pub(super) struct SpaceKeeper {
 impl SpaceKeeper {
     /// Runs until the node stops.
     pub(super) async fn run(self) {
-        let admitting = self
-            .state
-            .intake
-            .serve(|| timeout(HURRY_MAX, self.release_space()));
+        let admitting = self.state.intake.serve(|| timeout(HURRY_MAX, self.release_space()));
         tokio::join!(biased; self.keep_deciding(), self.keep_hurrying(), admitting);
     }
 
@@ -168,17 +157,10 @@ impl SpaceKeeper {
             let is_urgent = facts.data.is_deleting
                 || decision.cluster.history_fills_quota
                 || decision.cluster.write_bytes_per_second.is_some()
-                || decision
-                    .room
-                    .bytes
-                    .is_some_and(|bytes| bytes < DiskSpace::PACED_BELOW_BYTES);
+                || decision.room.bytes.is_some_and(|bytes| bytes < DiskSpace::PACED_BELOW_BYTES);
             self.state.intake.renew(logged_bytes, decision.intake_bytes);
             self.publish(facts, decision);
-            let pause = if is_urgent {
-                DECIDE_URGENTLY_EVERY
-            } else {
-                DECIDE_EVERY
-            };
+            let pause = if is_urgent { DECIDE_URGENTLY_EVERY } else { DECIDE_EVERY };
             let _ = timeout(pause, self.state.decide_now.notified()).await;
         }
     }
@@ -186,18 +168,9 @@ impl SpaceKeeper {
     fn find_lagging_followers(&self, tracker: &mut LagTracker) {
         let matched = matched_indexes(&self.raft);
         let term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
-        let purged = self
-            .raft
-            .data_metrics()
-            .borrow_watched()
-            .purged
-            .map_or(0, |id| id.index());
+        let purged = self.raft.data_metrics().borrow_watched().purged.map_or(0, |id| id.index());
         let committed = self.store.applied().map_or(0, |at| at.index);
-        let log = LogState {
-            term,
-            committed,
-            purged,
-        };
+        let log = LogState { term, committed, purged };
         *self.health.lagging_followers.lock() = tracker.lagging(log, matched, Instant::now());
     }
 
@@ -211,18 +184,10 @@ impl SpaceKeeper {
         let (disk, directories) = (self.environment.disk.clone(), self.directories.clone());
         // A network file system may take long to respond.
         let check_files = files.next();
-        let measure = move || {
-            Ok((
-                check_files(),
-                directories.map(|directory| DiskSpace::of(&*disk, &directory)),
-            ))
-        };
-        let (finding, [data_volume, log_volume]) = self
-            .environment
-            .executor
-            .blocking(measure)
-            .await
-            .unwrap_or_default();
+        let measure =
+            move || Ok((check_files(), directories.map(|directory| DiskSpace::of(&*disk, &directory))));
+        let (finding, [data_volume, log_volume]) =
+            self.environment.executor.blocking(measure).await.unwrap_or_default();
         files.record(finding);
         let (usage, data) = (self.store.tables().file_usage(), self.state.data(&self.store));
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
@@ -247,11 +212,7 @@ impl SpaceKeeper {
     fn give_up(&self, facts: &Facts, decision: &Decision, read_wait: Option<&ReadWait>) {
         let free_bytes = decision.room.bytes;
         self.log.limit_files(decision.log.file_bytes);
-        if self
-            .log
-            .newest_beyond_bytes(decision.log.retained_bytes)
-            .is_some()
-        {
+        if self.log.newest_beyond_bytes(decision.log.retained_bytes).is_some() {
             self.state.log_is_too_large.notify_one();
         }
         if decision.gives_up_oldest_hold
@@ -293,13 +254,9 @@ impl SpaceKeeper {
     /// discard. Returns `None` if the node stops.
     async fn release_space(&self) -> Option<()> {
         // The core answers this after the appends that it has been given.
-        let committed = self
-            .raft
-            .with_raft_state(|state| state.local_committed().map(|id| id.index()));
+        let committed = self.raft.with_raft_state(|state| state.local_committed().map(|id| id.index()));
         let (committed, wait) = (committed.await.ok()?, self.raft.wait(None));
-        wait.applied_index_at_least(committed, "release space")
-            .await
-            .ok()?;
+        wait.applied_index_at_least(committed, "release space").await.ok()?;
         self.storage.checkpoint().await;
         self.decide_again().await?;
         // Deleting rows can take seconds, and does not help if only the log lacks space.
@@ -318,11 +275,7 @@ impl SpaceKeeper {
     /// Returns the revision of the newest compaction, unless long reads keep its rows from being deleted.
     fn deletable_compaction(&self) -> Option<u64> {
         let waits_for_reads = self.store.waiting_compaction().is_some();
-        if waits_for_reads {
-            None
-        } else {
-            self.store.compacted()
-        }
+        if waits_for_reads { None } else { self.store.compacted() }
     }
 
     /// Deletes compacted rows and frees their pages at full speed, whenever the decision asks for that and

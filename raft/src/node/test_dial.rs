@@ -24,10 +24,7 @@ impl Node {
                 return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));
             }
             if hello.from != member {
-                return Err(invalid(format!(
-                    "{url} is member {:x}, not {member:x}",
-                    hello.from
-                )));
+                return Err(invalid(format!("{url} is member {:x}, not {member:x}", hello.from)));
             }
             Ok(())
         })

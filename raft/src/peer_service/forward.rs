@@ -139,22 +139,10 @@ async fn leader_call_reply(
     let token = message.token;
     let service = service.lock().clone();
     let (true, Some(service)) = (is_leader, service) else {
-        return peer::LeaderReply {
-            token,
-            not_leader: true,
-            ..peer::LeaderReply::default()
-        };
+        return peer::LeaderReply { token, not_leader: true, ..peer::LeaderReply::default() };
     };
     match service.answer(message.body).await {
-        Ok(body) => peer::LeaderReply {
-            token,
-            body,
-            ..peer::LeaderReply::default()
-        },
-        Err(refusal) => peer::LeaderReply {
-            token,
-            refusal,
-            ..peer::LeaderReply::default()
-        },
+        Ok(body) => peer::LeaderReply { token, body, ..peer::LeaderReply::default() },
+        Err(refusal) => peer::LeaderReply { token, refusal, ..peer::LeaderReply::default() },
     }
 }

@@ -23,11 +23,7 @@ impl PeerService {
         mut writer: FrameWriter,
     ) -> io::Result<()> {
         let frame = reader.require_within(self.context.reply_timeout).await?;
-        let response = self
-            .changes
-            .local
-            .execute(&request_of(frame.expect(Kind::Change)?)?)
-            .await;
+        let response = self.changes.local.execute(&request_of(frame.expect(Kind::Change)?)?).await;
         writer.put(Kind::ChangeReply, &response_message(&response));
         writer.flush_within(self.context.reply_timeout).await
     }
@@ -48,14 +44,8 @@ impl PeerService {
             let reply = peer::AdoptionReply {
                 cluster_id: self.context.cluster_id,
                 member_id: self.context.id,
-                log_end: self
-                    .changes
-                    .config
-                    .adopted
-                    .map(|end| log_id_message(&log_id(end))),
-                log_ends: log_ends
-                    .map(|(id, end)| (*id, log_id_message(&log_id(*end))))
-                    .collect(),
+                log_end: self.changes.config.adopted.map(|end| log_id_message(&log_id(end))),
+                log_ends: log_ends.map(|(id, end)| (*id, log_id_message(&log_id(*end)))).collect(),
                 state: self.changes.config.adopted_state,
                 ..peer::AdoptionReply::default()
             };

@@ -100,9 +100,7 @@ impl PeerService {
     pub(crate) async fn listen(self: Arc<Self>, mut listener: Box<dyn Listener>, tasks: Tasks) {
         let is_verified = listener.verifies_certificates();
         let context = self.context.clone();
-        listener.on_revoked(Arc::new(move |halves| {
-            Box::pin(revoked::refuse(context.clone(), halves))
-        }));
+        listener.on_revoked(Arc::new(move |halves| Box::pin(revoked::refuse(context.clone(), halves))));
         loop {
             match listener.accept().await {
                 Ok(((reader, writer), source)) => {
@@ -151,9 +149,7 @@ impl PeerService {
         let is_wrong_guess =
             hello.is_guess && (hello.cluster_id, hello.to) != (self.context.cluster_id, self.context.id);
         let refusal = if is_wrong_guess {
-            Some(Refusal::Quiet(
-                "this address belongs to another member".to_owned(),
-            ))
+            Some(Refusal::Quiet("this address belongs to another member".to_owned()))
         } else {
             self.admit(&hello, began, &mut answer).await.err()
         };
@@ -166,12 +162,7 @@ impl PeerService {
         if let Some(Refusal::Logged(refusal)) = &refusal {
             kelson_storage::cover!("peer_refused");
             let remote_peer = self.context.directory.label(hello.from);
-            tracing::warn!(
-                from = format!("{:x}", hello.from),
-                remote_peer,
-                refusal,
-                "refused a peer"
-            );
+            tracing::warn!(from = format!("{:x}", hello.from), remote_peer, refusal, "refused a peer");
         }
         if refusal.is_some() {
             return Ok(());
@@ -253,18 +244,11 @@ impl PeerService {
         if is_joining {
             return Ok(());
         }
-        context
-            .check_release_of(hello)
-            .map_err(|refusal| Refusal::Quiet(refusal.to_string()))?;
-        let report = hello
-            .incarnations
-            .as_ref()
-            .ok_or_else(|| "the hello has no incarnation report".to_owned())?;
+        context.check_release_of(hello).map_err(|refusal| Refusal::Quiet(refusal.to_string()))?;
+        let report =
+            hello.incarnations.as_ref().ok_or_else(|| "the hello has no incarnation report".to_owned())?;
         let checked = self
-            .check_incarnations(
-                hello,
-                context.request_of(hello.from, report, hello.history, began),
-            )
+            .check_incarnations(hello, context.request_of(hello.from, report, hello.history, began))
             .await;
         answer.incarnations = Some(context.amnesia.report_for(hello.from));
         checked?;
@@ -308,11 +292,9 @@ impl PeerService {
         // A member that is stopping never ends its hearing.
         drop(tokio::time::timeout(self.context.health.election_timeout, guard.heard()).await);
         // While a cluster is being bootstrapped, admission is moments away.
-        tokio::time::timeout(self.context.redial_after, guard.admitted())
-            .await
-            .map_err(|_| {
-                "this member started empty or was restored, and no quorum has admitted it yet".to_owned()
-            })
+        tokio::time::timeout(self.context.redial_after, guard.admitted()).await.map_err(|_| {
+            "this member started empty or was restored, and no quorum has admitted it yet".to_owned()
+        })
     }
 
     async fn serve_incarnations(
@@ -332,17 +314,13 @@ impl PeerService {
             };
             let report: peer::IncarnationReport = frame.expect(Kind::IncarnationReport)?;
             let exchange = self.context.request_of(peer, &report, report.history, began);
-            let met = guard
-                .check_peer_again(exchange, health.election_timeout / 10)
-                .await;
+            let met = guard.check_peer_again(exchange, health.election_timeout / 10).await;
             health.requested(peer, report.health.unwrap_or_default());
             let directory = &self.context.directory;
             if met.is_ok() {
                 directory.bulletin.receive(peer, report.bulletin, None);
             }
-            let own = directory
-                .statuses
-                .describe(self.context.periodic_report_for(peer));
+            let own = directory.statuses.describe(self.context.periodic_report_for(peer));
             inbound.writer.put(Kind::IncarnationReport, &own);
             inbound.writer.flush_within(self.context.reply_timeout).await?;
             met.map_err(invalid)?;
@@ -356,9 +334,7 @@ impl PeerService {
         match self.vote_lease.vote_state.contradicted_commit(vote, ids) {
             Some(committed) => {
                 let leader = vote.leader_id.voted_for;
-                Err(invalid(
-                    self.context.amnesia.stop_ahead(leader, position(&committed)),
-                ))
+                Err(invalid(self.context.amnesia.stop_ahead(leader, position(&committed))))
             }
             None => Ok(()),
         }

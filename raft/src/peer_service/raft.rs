@@ -98,11 +98,7 @@ impl PeerService {
             let is_voter = || voters_of(&self.context.directory.members()).any(|id| id == self.context.id);
             if !has_applied(&applied.borrow()) && !is_voter() {
                 let _waiting = InFlight::new(&self.context.health.paced_appends);
-                applied
-                    .clone()
-                    .wait_for(has_applied)
-                    .await
-                    .map_err(io::Error::other)?;
+                applied.clone().wait_for(has_applied).await.map_err(io::Error::other)?;
             }
         }
         reply
@@ -115,8 +111,7 @@ impl PeerService {
             Kind::Append => {
                 let append = append_request(frame, id)?;
                 if self.check_leader(&append.request)?.is_ok() {
-                    self.evidence
-                        .append_received(append.request.vote.leader_id.voted_for);
+                    self.evidence.append_received(append.request.vote.leader_id.voted_for);
                 }
                 Request::Append(append)
             }
@@ -138,8 +133,7 @@ impl PeerService {
     ) -> io::Result<Result<(), Vote>> {
         let ids = request.entries.iter().map(RaftEntry::log_id);
         self.check_history(&request.vote, request.prev_log_id.into_iter().chain(ids))?;
-        self.evidence
-            .leader_committed(request.leader_commit.map_or(0, |id| id.index()));
+        self.evidence.leader_committed(request.leader_commit.map_or(0, |id| id.index()));
         Ok(self.vote_lease.vote_state.admits(&request.vote))
     }
 
@@ -149,13 +143,10 @@ impl PeerService {
     fn take_transfer(&self, message: &peer::TransferRequest) -> io::Result<()> {
         let from = vote_of(message.from.as_ref())?;
         if message.to == self.context.id {
-            let reason = message
-                .reason
-                .map_or(ElectionReason::Requested, ElectionReason::of);
+            let reason = message.reason.map_or(ElectionReason::Requested, ElectionReason::of);
             self.context.health.elections.set_cause(reason);
             let last = message.last.as_ref().map(log_id_of);
-            self.transfer
-                .send_replace(Some(TransferLeaderRequest::new(from, message.to, last)));
+            self.transfer.send_replace(Some(TransferLeaderRequest::new(from, message.to, last)));
         }
         Ok(())
     }
@@ -207,31 +198,16 @@ impl PeerService {
             Reply::Append(ref result @ Err(AppendError::Conflict { ref hint, .. }), _) => {
                 let committed = self.vote_lease.vote_state.committed();
                 let log = hint.as_ref().map(|hint| follower_log(hint, committed));
-                writer.put(
-                    Kind::AppendReply,
-                    &peer::AppendReply {
-                        log,
-                        ..append_reply(result)
-                    },
-                );
+                writer.put(Kind::AppendReply, &peer::AppendReply { log, ..append_reply(result) });
             }
             Reply::Append(result, _) => {
                 fail_point!("raftBeforeFollowerSend");
                 let has_watchers = self.context.health.has_watchers.load(Ordering::Relaxed);
-                writer.put(
-                    Kind::AppendReply,
-                    &peer::AppendReply {
-                        has_watchers,
-                        ..append_reply(&result)
-                    },
-                );
+                writer.put(Kind::AppendReply, &peer::AppendReply { has_watchers, ..append_reply(&result) });
             }
             Reply::Vote(reply) => writer.put(Kind::VoteReply, &vote_reply(&reply)),
             Reply::Transfer => {
-                let received = peer::TransferReply {
-                    accepted: true,
-                    ..peer::TransferReply::default()
-                };
+                let received = peer::TransferReply { accepted: true, ..peer::TransferReply::default() };
                 writer.put(Kind::TransferReply, &received);
             }
             Reply::None => {}
@@ -243,16 +219,11 @@ impl PeerService {
 pub(super) fn append_reply(result: &AppendResult<TypeConfig>) -> peer::AppendReply {
     use peer::append_reply::Outcome;
     let outcome = match result {
-        Ok(matching) => Outcome::Accepted(peer::Accepted {
-            matching: matching.as_ref().map(log_id_message),
-        }),
+        Ok(matching) => Outcome::Accepted(peer::Accepted { matching: matching.as_ref().map(log_id_message) }),
         Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(log_id_message(log_id)),
         Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_message(vote)),
     };
-    peer::AppendReply {
-        outcome: Some(outcome),
-        ..peer::AppendReply::default()
-    }
+    peer::AppendReply { outcome: Some(outcome), ..peer::AppendReply::default() }
 }
 
 fn vote_reply(reply: &VoteResponse<TypeConfig>) -> peer::VoteReply {

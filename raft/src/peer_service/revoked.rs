@@ -18,10 +18,7 @@ const HELLO_BYTES_MAX: u64 = 1 << 20;
 /// Reads one hello, and answers only if its sender was removed. The hello changes no state of this member.
 pub(super) async fn refuse(context: Arc<PeerContext>, (reader, writer): Halves) -> io::Result<()> {
     let mut reader = FrameReader::new(Box::new(reader.take(HELLO_BYTES_MAX)));
-    let hello: peer::Hello = reader
-        .require_within(context.hello_timeout)
-        .await?
-        .expect(Kind::Hello)?;
+    let hello: peer::Hello = reader.require_within(context.hello_timeout).await?.expect(Kind::Hello)?;
     if hello.cluster_id != context.cluster_id || !context.directory.is_removed(hello.from) {
         return Ok(());
     }

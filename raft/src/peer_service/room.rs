@@ -24,11 +24,7 @@ impl PeerService {
         order: &Mutex<()>,
     ) -> Result<AppendResult<TypeConfig>, RaftError<TypeConfig>> {
         let turn = order.lock().await;
-        let bytes = request
-            .entries
-            .iter()
-            .map(|entry| payload_bytes(entry).len() as u64)
-            .sum();
+        let bytes = request.entries.iter().map(|entry| payload_bytes(entry).len() as u64).sum();
         // The guard lives until the append has ended. A measurement of the disk can miss these bytes until
         // then, and would grant their space a second time.
         let _admitted = match self.intake.try_take(bytes) {

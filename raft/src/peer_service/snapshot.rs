@@ -36,24 +36,16 @@ impl PeerService {
             let _arriving = InFlight::new(&peer.snapshots_arriving);
             let began = Instant::now();
             let begin: peer::SnapshotBegin = frame.expect(Kind::SnapshotBegin)?;
-            let reply = match self
-                .receive_with_progress(&begin, begin.bytes, &mut reader, &mut writer)
-                .await
+            let reply = match self.receive_with_progress(&begin, begin.bytes, &mut reader, &mut writer).await
             {
                 Ok(vote) => {
                     peer.snapshots_received.observe(began.elapsed());
-                    peer::SnapshotReply {
-                        vote: Some(vote),
-                        error: String::new(),
-                    }
+                    peer::SnapshotReply { vote: Some(vote), error: String::new() }
                 }
                 Err(error) => {
                     peer.snapshot_receive_failures.add(1);
                     tracing::warn!(%error, "snapshot from the leader was not installed");
-                    peer::SnapshotReply {
-                        vote: None,
-                        error: error.to_string(),
-                    }
+                    peer::SnapshotReply { vote: None, error: error.to_string() }
                 }
             };
             let failed = !reply.error.is_empty();
@@ -109,9 +101,7 @@ impl PeerService {
         };
         self.check_history(&vote, meta.last_log_id)?;
         let path = snapshot_path(&*self.disk, &self.snapshot_directory);
-        let installed = self
-            .install_snapshot(vote, meta, &path, total_bytes, reader, is_waiting)
-            .await;
+        let installed = self.install_snapshot(vote, meta, &path, total_bytes, reader, is_waiting).await;
         if self.disk.try_exists(&path)? {
             // It broke off, or openraft did not want it: it came from a leader of the past, or too late.
             self.disk.remove(&path)?;
@@ -176,10 +166,7 @@ impl PeerService {
         let building = move || Ok(collected.map(IndexCollector::finish));
         let index = self.executor.blocking_on(&thread, building).await?;
         drop(thread);
-        let snapshot = Snapshot {
-            meta,
-            snapshot: SnapshotData::Received(path.to_owned(), index),
-        };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(path.to_owned(), index) };
         let reply = self
             .raft
             .install_full_snapshot(vote, snapshot)

@@ -43,10 +43,7 @@ pub(crate) fn append_request(frame: Frame, own: u64) -> io::Result<Append> {
     let mut last = previous;
     let mut entries = Vec::with_capacity(message.entries.len());
     for entry in message.entries {
-        let id = entry
-            .id
-            .as_ref()
-            .ok_or_else(|| invalid("an entry without an id".to_owned()))?;
+        let id = entry.id.as_ref().ok_or_else(|| invalid("an entry without an id".to_owned()))?;
         let id = log_id_of(id);
         if !follows(last, id) {
             return Err(invalid(format!("entry {id} does not follow {last:?}")));
@@ -62,10 +59,7 @@ pub(crate) fn append_request(frame: Frame, own: u64) -> io::Result<Append> {
         entries,
         leader_commit: message.commit.as_ref().map(log_id_of),
     };
-    Ok(Append {
-        request,
-        quiet: message.quiet,
-    })
+    Ok(Append { request, quiet: message.quiet })
 }
 
 /// Whether `id` can stand right after `last` in a log.
@@ -101,9 +95,7 @@ pub(crate) fn proposals(frame: Frame) -> io::Result<Vec<Bytes>> {
 }
 
 fn check_commands(batch: &Bytes) -> Result<(), String> {
-    decode_batch(batch)
-        .try_for_each(|proposal| proposal.map(drop))
-        .map_err(|error| error.to_string())
+    decode_batch(batch).try_for_each(|proposal| proposal.map(drop)).map_err(|error| error.to_string())
 }
 
 /// Decodes a vote or pre-vote request for member `own`, whose vote is `own_vote`.
@@ -116,15 +108,9 @@ pub(crate) fn vote_request(
     own_vote: Option<Vote>,
 ) -> io::Result<VoteRequest<TypeConfig>> {
     let message: peer::VoteRequest = frame.message()?;
-    let mut request = VoteRequest::new(
-        vote_of_another(message.vote.as_ref(), own)?,
-        message.last.as_ref().map(log_id_of),
-    );
-    request.leadership_transfer_from = if message.leadership_transfer {
-        own_vote
-    } else {
-        None
-    };
+    let mut request =
+        VoteRequest::new(vote_of_another(message.vote.as_ref(), own)?, message.last.as_ref().map(log_id_of));
+    request.leadership_transfer_from = if message.leadership_transfer { own_vote } else { None };
     Ok(request)
 }
 
@@ -139,10 +125,7 @@ mod tests {
     use crate::type_config::{Batch, KIND_BATCH, KIND_BLANK, KIND_MEMBERSHIP};
 
     fn entry(term: u64, index: u64, payload: &[u8]) -> peer::Entry {
-        peer::Entry {
-            id: Some(peer::LogId { term, index }),
-            payload: Bytes::copy_from_slice(payload),
-        }
+        peer::Entry { id: Some(peer::LogId { term, index }), payload: Bytes::copy_from_slice(payload) }
     }
 
     /// The member that sends, and the one that is sent to.
@@ -155,20 +138,13 @@ mod tests {
 
     fn append_to(own: u64, previous: Option<(u64, u64)>, entries: Vec<peer::Entry>) -> Result<usize, String> {
         let message = peer::AppendRequest {
-            vote: Some(peer::Vote {
-                term: 3,
-                node: LEADER,
-                committed: true,
-            }),
+            vote: Some(peer::Vote { term: 3, node: LEADER, committed: true }),
             previous: previous.map(|(term, index)| peer::LogId { term, index }),
             entries,
             commit: None,
             quiet: false,
         };
-        let frame = Frame {
-            kind: Kind::Append,
-            body: message.encode_to_vec().into(),
-        };
+        let frame = Frame { kind: Kind::Append, body: message.encode_to_vec().into() };
         append_request(frame, own)
             .map(|append| append.request.entries.len())
             .map_err(|error| error.to_string())
@@ -210,37 +186,23 @@ mod tests {
     /// Once committed it would have stopped every member, at this start and all later ones.
     #[test]
     fn entries_that_could_not_be_applied_are_refused() {
-        for payload in [
-            &[KIND_BATCH, 0xff, 0xff, 0xff, 0xff][..],
-            &[KIND_BATCH, 1, 0, 0, 0, 0xff],
-            &[KIND_MEMBERSHIP],
-        ] {
-            assert!(
-                append(Some((1, 4)), vec![entry(1, 5, payload)]).is_err(),
-                "{payload:?}"
-            );
+        for payload in
+            [&[KIND_BATCH, 0xff, 0xff, 0xff, 0xff][..], &[KIND_BATCH, 1, 0, 0, 0, 0xff], &[KIND_MEMBERSHIP]]
+        {
+            assert!(append(Some((1, 4)), vec![entry(1, 5, payload)]).is_err(), "{payload:?}");
         }
     }
 
     #[test]
     fn commands_that_can_be_read_are_taken_and_others_refused() {
         let good = encode_batch(&[Proposal {
-            id: CommandId {
-                origin: 1,
-                session: 1,
-                seq: 1,
-            },
+            id: CommandId { origin: 1, session: 1, seq: 1 },
             low: 0,
             command: Command::Compact { revision: 7 },
         }]);
         let forward = |proposal: &Bytes| {
-            let message = peer::Forward {
-                proposals: vec![proposal.clone()],
-            };
-            proposals(Frame {
-                kind: Kind::Forward,
-                body: message.encode_to_vec().into(),
-            })
+            let message = peer::Forward { proposals: vec![proposal.clone()] };
+            proposals(Frame { kind: Kind::Forward, body: message.encode_to_vec().into() })
         };
         assert_eq!(forward(&good).unwrap(), std::slice::from_ref(&good));
         for cut in 1..good.len() {

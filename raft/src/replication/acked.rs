@@ -43,11 +43,7 @@ impl Acknowledged {
             // A response can arrive after its leader's term has ended.
             Some(known) if known.vote > *vote => {}
             _ => {
-                let known = Peer {
-                    vote: *vote,
-                    matching,
-                    is_logged: false,
-                };
+                let known = Peer { vote: *vote, matching, is_logged: false };
                 peers.insert(peer, known);
             }
         }
@@ -56,10 +52,7 @@ impl Acknowledged {
     /// Returns the newest entry that `peer` has acknowledged to the leader of `vote`.
     pub(crate) fn matching(&self, peer: u64, vote: &Vote) -> Option<LogId> {
         let peers = self.peers.lock();
-        peers
-            .get(&peer)
-            .filter(|known| known.vote == *vote)
-            .map(|known| known.matching)
+        peers.get(&peer).filter(|known| known.vote == *vote).map(|known| known.matching)
     }
 
     /// Forgets a removed member.
@@ -93,10 +86,7 @@ impl Acknowledged {
                 replacement_steps(peer)
             );
         }
-        Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the peer has lost entries that it had acknowledged",
-        ))
+        Err(io::Error::new(io::ErrorKind::InvalidData, "the peer has lost entries that it had acknowledged"))
     }
 }
 

@@ -127,9 +127,7 @@ impl PeerClient {
                 Ok(reply) => {
                     if let Ok(Some(matching)) = append_result(&reply, Exchange::of(&first.vote, self.target))?
                     {
-                        self.network
-                            .acknowledged
-                            .accepted(self.target, &first.vote, matching);
+                        self.network.acknowledged.accepted(self.target, &first.vote, matching);
                     }
                 }
                 // The append was sent on a connection that has closed, so its response will never come.
@@ -137,9 +135,7 @@ impl PeerClient {
                 Err(error) => return Err(error),
             }
         }
-        timeout(STREAM_STALL_MAX, session.wait_for_capacity())
-            .await
-            .map_err(|_| stalled())?;
+        timeout(STREAM_STALL_MAX, session.wait_for_capacity()).await.map_err(|_| stalled())?;
         Ok(None)
     }
 
@@ -147,9 +143,7 @@ impl PeerClient {
     /// wait any longer. The error ends the stream, which lets openraft purge; the peer then gets a snapshot.
     fn check_not_blocking_purge(&self, position: Option<LogId>) -> io::Result<()> {
         if position.map_or(0, |id| id.index()) < self.network.overdue_purge.load(Ordering::Relaxed) {
-            return Err(io::Error::other(
-                "the peer is too far behind to keep the log for it",
-            ));
+            return Err(io::Error::other("the peer is too far behind to keep the log for it"));
         }
         Ok(())
     }
@@ -188,10 +182,7 @@ async fn next_response(
 }
 
 fn stalled() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::TimedOut,
-        "the peer has acknowledged nothing for a while",
-    )
+    io::Error::new(io::ErrorKind::TimedOut, "the peer has acknowledged nothing for a while")
 }
 
 /// Returns a successful response to each of `requests`, for mutant `minority-commits`.
@@ -341,9 +332,7 @@ where
             if !waiting {
                 self.reply_deadline = Instant::now() + STREAM_STALL_MAX;
             }
-            self.client
-                .in_flight
-                .push_back(self.session.request(Kind::Append, message)?);
+            self.client.in_flight.push_back(self.session.request(Kind::Append, message)?);
         }
     }
 }

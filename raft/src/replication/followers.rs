@@ -90,11 +90,7 @@ impl Followers {
                 acknowledged: now.acknowledged,
                 unanswered: before.unanswered + 1,
                 disconnected: before.disconnected + 1,
-                stuck: if is_waiting && !now.is_receiving {
-                    before.stuck + 1
-                } else {
-                    0
-                },
+                stuck: if is_waiting && !now.is_receiving { before.stuck + 1 } else { 0 },
                 is_narrow: now.is_narrow || (before.is_narrow && is_waiting),
             };
             (peer, follower)
@@ -113,10 +109,7 @@ impl Followers {
                 Contact::Working
             }
         };
-        self.peers
-            .iter()
-            .map(|(peer, follower)| (*peer, contact(follower)))
-            .collect()
+        self.peers.iter().map(|(peer, follower)| (*peer, contact(follower))).collect()
     }
 
     /// Returns the followers whose links have held back an append for seconds, and have not delivered one

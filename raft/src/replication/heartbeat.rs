@@ -141,17 +141,12 @@ impl Heartbeats {
                 followers.tick(self.progress(&vote, &members));
                 self.publish(&vote, &followers);
                 let shortest = context.health.shortest_peer_heartbeat();
-                shorter_interval = shortest
-                    .map(|peers| peers.max(INTERVAL_MIN))
-                    .filter(|peers| *peers < interval);
+                shorter_interval =
+                    shortest.map(|peers| peers.max(INTERVAL_MIN)).filter(|peers| *peers < interval);
             }
             sent_at = Instant::now();
             for (&peer, _) in members.nodes().filter(|(id, _)| **id != context.id) {
-                let sent = Sent {
-                    peer,
-                    at: Instant::now(),
-                    read_round: self.network.reads.newest_round(),
-                };
+                let sent = Sent { peer, at: Instant::now(), read_round: self.network.reads.newest_round() };
                 match self.send(&vote, peer) {
                     Some(response) => in_flight.push(async move { (sent, response.await) }),
                     None => {
@@ -168,13 +163,8 @@ impl Heartbeats {
     /// health report.
     fn publish(&self, vote: &Vote, followers: &Followers) {
         let Network { context, tenure, .. } = &self.network;
-        let contacts = Some(Contacts {
-            term: vote.leader_id.term,
-            followers: followers.contacts(),
-        });
-        tenure
-            .contacts
-            .send_if_modified(|known| std::mem::replace(known, contacts) != *known);
+        let contacts = Some(Contacts { term: vote.leader_id.term, followers: followers.contacts() });
+        tenure.contacts.send_if_modified(|known| std::mem::replace(known, contacts) != *known);
         *context.health.delivery.narrow_links.lock() = followers.narrow_links();
     }
 
@@ -221,11 +211,8 @@ impl Heartbeats {
         match reply.and_then(|reply| append_result(&reply, Exchange::of(vote, sent.peer))) {
             Ok(Ok(_)) => {
                 // Mutant: a delayed response is credited to the reads that arrived meanwhile.
-                let round = if mutant!("late-response-confirms") {
-                    reads.newest_round()
-                } else {
-                    sent.read_round
-                };
+                let round =
+                    if mutant!("late-response-confirms") { reads.newest_round() } else { sent.read_round };
                 reads.record_vote(sent.peer, round, *vote);
                 tenure.accepted(sent.peer, sent.at);
                 return true;
@@ -235,11 +222,7 @@ impl Heartbeats {
                 let (term, candidate) = (higher.leader_id.term, higher.leader_id.voted_for);
                 let own = vote.leader_id.term;
                 let remote_peer_id = format!("{:x}", sent.peer);
-                tracing::info!(
-                    remote_peer_id,
-                    term = own,
-                    "stepped down since a peer has a later term"
-                );
+                tracing::info!(remote_peer_id, term = own, "stepped down since a peer has a later term");
                 tenure.step_down_to(own, Vote::new(term.max(own.saturating_add(1)), candidate));
             }
             Ok(Err(AppendError::Conflict { .. })) => {

@@ -52,17 +52,9 @@ pub(super) struct Transfer<'a> {
 impl SnapshotReceivers {
     /// Records that `peer` is being sent the snapshot at `index`.
     pub(super) fn begin(&self, peer: u64, index: u64) -> Transfer<'_> {
-        let sending = Receiver {
-            index,
-            least_lag_bytes: u64::MAX,
-            advanced: None,
-        };
+        let sending = Receiver { index, least_lag_bytes: u64::MAX, advanced: None };
         self.peers.lock().insert(peer, sending);
-        Transfer {
-            receivers: self,
-            peer,
-            sending,
-        }
+        Transfer { receivers: self, peer, sending }
     }
 
     /// Records that the log is about to be purged up to `index`. A transfer that begins later cannot prevent
@@ -80,12 +72,7 @@ impl SnapshotReceivers {
     /// Returns whether there were any.
     pub(crate) fn release_below(&self, index: u64) -> bool {
         let mut has_released = false;
-        for receiver in self
-            .peers
-            .lock()
-            .values_mut()
-            .filter(|receiver| receiver.index < index)
-        {
+        for receiver in self.peers.lock().values_mut().filter(|receiver| receiver.index < index) {
             (receiver.index, has_released) = (u64::MAX, true);
         }
         has_released
@@ -116,10 +103,7 @@ impl SnapshotReceivers {
             let keeps_up = lag_bytes - receiver.least_lag_bytes <= setback_bytes_max;
             index < wanted && keeps_up && now - *advanced < STALL_MAX
         });
-        peers
-            .values()
-            .map(|receiver| receiver.index)
-            .fold(wanted, u64::min)
+        peers.values().map(|receiver| receiver.index).fold(wanted, u64::min)
     }
 }
 
@@ -135,14 +119,8 @@ impl Transfer<'_> {
 impl Drop for Transfer<'_> {
     fn drop(&mut self) {
         let mut peers = self.receivers.peers.lock();
-        let released = Receiver {
-            index: u64::MAX,
-            ..self.sending
-        };
-        if peers
-            .get(&self.peer)
-            .is_some_and(|receiver| [self.sending, released].contains(receiver))
-        {
+        let released = Receiver { index: u64::MAX, ..self.sending };
+        if peers.get(&self.peer).is_some_and(|receiver| [self.sending, released].contains(receiver)) {
             peers.remove(&self.peer);
         }
     }
@@ -194,10 +172,7 @@ mod tests {
             advance(Duration::from_secs(1)).await;
             let wanted = 500 + second / 60 * 128;
             let lag_bytes = 1000 - 3 * second + second / 50 * SETBACK;
-            assert_eq!(
-                receivers.limit(wanted, SETBACK, at(100 + second, lag_bytes)),
-                100 + second
-            );
+            assert_eq!(receivers.limit(wanted, SETBACK, at(100 + second, lag_bytes)), 100 + second);
         }
     }
 

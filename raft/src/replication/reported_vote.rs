@@ -24,11 +24,7 @@ pub(crate) struct Exchange {
 impl Exchange {
     /// Returns the exchange in which the leader or candidate of `vote` sends it to `peer`.
     pub(super) fn of(vote: &Vote, peer: u64) -> Self {
-        Self {
-            own: vote.leader_id.voted_for,
-            term: vote.leader_id.term,
-            peer,
-        }
+        Self { own: vote.leader_id.voted_for, term: vote.leader_id.term, peer }
     }
 
     /// Decodes the vote in the response. A vote for this member in a later term becomes one for the peer, so

@@ -65,9 +65,7 @@ impl PeerClient {
         // A peer that cannot be reached may be restarting with its fault repaired.
         let attempts = std::mem::take(&mut self.retries.attempts);
         if self.network.context.quarantine.is_in_doubt() {
-            return Err(io::Error::other(
-                "no quorum has confirmed this member's state yet",
-            ));
+            return Err(io::Error::other("no quorum has confirmed this member's state yet"));
         }
         let mut connection =
             Connection::connect(&self.network.context, self.target, Purpose::Snapshot).await?;
@@ -84,9 +82,7 @@ impl PeerClient {
         let transfer = self.network.snapshot_receivers.begin(self.target, named);
         let image = self.network.snapshots.open().await?;
         let hold = self.network.holds.register("snapshot for a peer");
-        connection
-            .writer
-            .put(Kind::SnapshotBegin, &begin_message(vote, &image)?);
+        connection.writer.put(Kind::SnapshotBegin, &begin_message(vote, &image)?);
         connection.writer.flush_within(bound).await?;
         let mut was_given_up = false;
         let writing = async {
@@ -157,14 +153,9 @@ async fn snapshot_reply(
 
 fn begin_message(vote: &Vote, image: &ImageWriter) -> io::Result<peer::SnapshotBegin> {
     let meta = image.meta();
-    let (at, membership) = meta
-        .membership
-        .clone()
-        .ok_or_else(|| invalid("the checkpoint holds no membership".to_owned()))?;
-    let id = |at: kelson_storage::revision::LogPosition| peer::LogId {
-        term: at.term,
-        index: at.index,
-    };
+    let (at, membership) =
+        meta.membership.clone().ok_or_else(|| invalid("the checkpoint holds no membership".to_owned()))?;
+    let id = |at: kelson_storage::revision::LogPosition| peer::LogId { term: at.term, index: at.index };
     Ok(peer::SnapshotBegin {
         vote: Some(vote_message(vote)),
         last: meta.applied.map(id),

@@ -53,11 +53,7 @@ impl PeerClient {
             exchange.term = exchange.term.saturating_sub(1);
         }
         let last = reply.last.as_ref().map(log_id_of);
-        Ok(VoteResponse::new(
-            exchange.reported_vote(reply.vote.as_ref())?,
-            last,
-            reply.granted,
-        ))
+        Ok(VoteResponse::new(exchange.reported_vote(reply.vote.as_ref())?, last, reply.granted))
     }
 
     /// Announces a leadership transfer. The election shows its result, so the response is not read.

@@ -45,11 +45,7 @@ impl WaitingPeers {
             }
             is_newer
         };
-        self.read_indexes
-            .lock()
-            .entry(peer)
-            .or_default()
-            .send_if_modified(raise);
+        self.read_indexes.lock().entry(peer).or_default().send_if_modified(raise);
     }
 
     /// Forgets a removed member.
@@ -131,10 +127,7 @@ impl WaitingPeer {
     pub(super) async fn read_waits(&mut self) {
         let sent_commit = self.sent_commit;
         // An error means that the peer was removed.
-        let _ = self
-            .read_index
-            .wait_for(|index| is_unsent(*index, sent_commit))
-            .await;
+        let _ = self.read_index.wait_for(|index| is_unsent(*index, sent_commit)).await;
     }
 }
 
@@ -160,11 +153,7 @@ mod tests {
 
     fn entry(index: u64, origin: u64) -> Entry {
         let proposal = Proposal {
-            id: CommandId {
-                origin,
-                session: 1,
-                seq: index,
-            },
+            id: CommandId { origin, session: 1, seq: index },
             low: 1,
             command: Command::Compact { revision: 1 },
         };

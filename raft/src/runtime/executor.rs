@@ -37,20 +37,14 @@ impl Executor {
     /// Returns an executor that runs everything as tasks of `process`, which can be killed or suspended at
     /// any time.
     pub fn simulated(process: Arc<SimProcess>) -> Self {
-        Self {
-            process: Some(process),
-            offloads_payloads: false,
-        }
+        Self { process: Some(process), offloads_payloads: false }
     }
 
     /// Returns a production executor for a member with cores to spare. Large peer frames are encoded, sent
     /// and received, and large entries are applied, on the blocking pool, which leaves the consensus thread
     /// to consensus.
     pub fn with_spare_cores() -> Self {
-        Self {
-            process: None,
-            offloads_payloads: true,
-        }
+        Self { process: None, offloads_payloads: true }
     }
 
     /// Whether this executor is [`Executor::simulated`].
@@ -65,10 +59,7 @@ impl Executor {
 
     /// Returns an empty set of tasks that run on this executor.
     pub fn tasks(&self) -> Tasks {
-        Tasks {
-            process: self.process.clone(),
-            set: Arc::default(),
-        }
+        Tasks { process: self.process.clone(), set: Arc::default() }
     }
 
     /// Polls `future` as part of the member, so that the tasks it spawns belong to the member too.
@@ -142,12 +133,9 @@ impl Executor {
             let thread = self.process.is_none().then(spawn).flatten();
             let first = first();
             match thread {
-                Some(thread) => (
-                    first,
-                    thread
-                        .join()
-                        .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-                ),
+                Some(thread) => {
+                    (first, thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                }
                 None => (first, second()),
             }
         })
@@ -155,16 +143,11 @@ impl Executor {
 
     /// Returns a random number, which in a simulation comes from the process's seed.
     pub fn random(&self) -> u64 {
-        self.process
-            .as_ref()
-            .map_or_else(rand::random, |process| process.random())
+        self.process.as_ref().map_or_else(rand::random, |process| process.random())
     }
 
     /// Returns the wall clock in microseconds since the Unix epoch. A simulated process without one gets 0.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is where the wall clock is injected"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "this is where the wall clock is injected")]
     pub fn unix_micros(&self) -> u64 {
         if let Some(process) = &self.process {
             return process.unix_micros();
@@ -312,14 +295,7 @@ async fn run_task(name: String, mut worker: Box<impl Worker>, process: Arc<SimPr
         let next;
         let step = move || (worker.step(), worker);
         (next, worker) = process
-            .run_blocking(
-                if name == WAL_THREAD {
-                    Job::WalStep
-                } else {
-                    Job::DatabaseStep
-                },
-                step,
-            )
+            .run_blocking(if name == WAL_THREAD { Job::WalStep } else { Job::DatabaseStep }, step)
             .await;
         match next {
             Next::Again => {}
@@ -345,9 +321,9 @@ impl Running {
     /// was aborted.
     pub(crate) async fn ended(self) -> bool {
         match self {
-            Self::Thread(thread) => tokio::task::spawn_blocking(move || thread.join().is_ok())
-                .await
-                .unwrap_or(false),
+            Self::Thread(thread) => {
+                tokio::task::spawn_blocking(move || thread.join().is_ok()).await.unwrap_or(false)
+            }
             Self::Task(task) => task.await.is_ok(),
         }
     }

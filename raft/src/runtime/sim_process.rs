@@ -184,20 +184,13 @@ impl SimProcess {
         };
         let (done, mut result) = oneshot::channel();
         // The receiver is gone only if the process was killed meanwhile.
-        scheduler
-            .run(job, Box::new(move || drop(done.send(work()))))
-            .await;
-        result
-            .try_recv()
-            .expect("a scheduler completes only after the work has run")
+        scheduler.run(job, Box::new(move || drop(done.send(work())))).await;
+        result.try_recv().expect("a scheduler completes only after the work has run")
     }
 
     /// Wraps `future` so that it is polled as part of this process.
     pub(crate) fn scope<F: Future>(self: Arc<Self>, future: F) -> Scoped<F> {
-        Scoped {
-            process: self,
-            future: Box::pin(future),
-        }
+        Scoped { process: self, future: Box::pin(future) }
     }
 
     /// Returns the simulated time that a worker's next step waits for the disk.
@@ -250,9 +243,7 @@ struct CurrentGuard {
 
 impl CurrentGuard {
     fn new(process: &Arc<SimProcess>) -> Self {
-        Self {
-            before: CURRENT.replace(Some(process.clone())),
-        }
+        Self { before: CURRENT.replace(Some(process.clone())) }
     }
 }
 

@@ -70,14 +70,9 @@ impl Future for Relay {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let mailbox = self.mailbox.get_or_insert_with(|| {
-            let mailbox = Arc::new(Mailbox {
-                wakers: Mutex::new(Some(Vec::new())),
-                relay: AtomicWaker::new(),
-            });
-            let local = Local {
-                mailbox: mailbox.clone(),
-                outgoing: Vec::new(),
-            };
+            let mailbox =
+                Arc::new(Mailbox { wakers: Mutex::new(Some(Vec::new())), relay: AtomicWaker::new() });
+            let local = Local { mailbox: mailbox.clone(), outgoing: Vec::new() };
             if let Some(replaced) = LOCAL.replace(Some(local)) {
                 send(replaced.outgoing);
             }
@@ -156,16 +151,9 @@ impl<F: Future> Future for Batched<F> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         let task = context.waker();
-        if !this
-            .proxy
-            .as_ref()
-            .is_some_and(|(proxy, _)| proxy.task.will_wake(task))
-        {
+        if !this.proxy.as_ref().is_some_and(|(proxy, _)| proxy.task.will_wake(task)) {
             *this.proxy = LOCAL.with_borrow(|local| {
-                let proxy = Arc::new(Proxy {
-                    home: local.as_ref()?.mailbox.clone(),
-                    task: task.clone(),
-                });
+                let proxy = Arc::new(Proxy { home: local.as_ref()?.mailbox.clone(), task: task.clone() });
                 Some((proxy.clone(), proxy.into()))
             });
         }
@@ -198,11 +186,7 @@ mod tests {
 
     impl Count {
         fn poll(self: &Arc<Self>, future: &mut (impl Future + Unpin)) {
-            assert!(
-                future
-                    .poll_unpin(&mut Context::from_waker(&self.clone().into()))
-                    .is_pending()
-            );
+            assert!(future.poll_unpin(&mut Context::from_waker(&self.clone().into())).is_pending());
         }
 
         fn get(&self) -> usize {

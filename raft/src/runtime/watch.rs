@@ -82,11 +82,7 @@ fn poll_version(
         return Poll::Ready(Err(RecvError(())));
     }
     let task = context.waker();
-    if !state
-        .waiters
-        .iter()
-        .any(|(owner, waker)| *owner == id && waker.will_wake(task))
-    {
+    if !state.waiters.iter().any(|(owner, waker)| *owner == id && waker.will_wake(task)) {
         let _replaced = state.take_waker(id);
         state.waiters.push_back((id, task.clone()));
         drop(state);
@@ -100,10 +96,7 @@ impl Watch for SmallWatch {
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(value: T) -> (Sender<T>, Receiver<T>) {
-        let shared = Arc::new(Shared {
-            value: RwLock::new(value),
-            state: Mutex::default(),
-        });
+        let shared = Arc::new(Shared { value: RwLock::new(value), state: Mutex::default() });
         (Sender::of(&shared), Receiver::of(&shared))
     }
 }
@@ -173,11 +166,7 @@ impl<T> Receiver<T> {
         let mut state = shared.state.lock();
         state.receivers += 1;
         state.newest_id += 1;
-        Self {
-            shared: shared.clone(),
-            id: state.newest_id,
-            seen: state.version,
-        }
+        Self { shared: shared.clone(), id: state.newest_id, seen: state.version }
     }
 }
 

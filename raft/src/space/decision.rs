@@ -155,10 +155,7 @@ pub(crate) struct LogLimit {
 
 impl Default for LogLimit {
     fn default() -> Self {
-        Self {
-            file_bytes: u64::MAX,
-            retained_bytes: u64::MAX,
-        }
+        Self { file_bytes: u64::MAX, retained_bytes: u64::MAX }
     }
 }
 
@@ -218,52 +215,34 @@ pub(crate) fn decide(facts: &Facts) -> Decision {
 /// Returns how many bytes the log or a reader may keep, if `available_bytes` would be free without it. It may
 /// always keep a quarter of them, so that it is not given up for space that something else has taken.
 fn allowance(volume: DiskSpace, available_bytes: u64) -> u64 {
-    available_bytes
-        .saturating_sub(volume.margin_bytes())
-        .max(available_bytes / 4)
+    available_bytes.saturating_sub(volume.margin_bytes()).max(available_bytes / 4)
 }
 
 /// Returns the limit of a log whose files take `log_bytes` of `volume`.
 pub(crate) fn log_limit(volume: DiskSpace, log_bytes: u64, segment_bytes: u64) -> LogLimit {
     let file_bytes = allowance(volume, volume.free_bytes.saturating_add(log_bytes));
     let retained_bytes = file_bytes - (file_bytes / 2).min(segment_bytes.saturating_mul(WORKING_SEGMENTS));
-    LogLimit {
-        file_bytes,
-        retained_bytes,
-    }
+    LogLimit { file_bytes, retained_bytes }
 }
 
 /// Adds what the database's `volume` demands to `decision`.
 fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
-    let reusable = facts
-        .reusable_bytes
-        .min(volume.free_bytes.saturating_mul(REUSABLE_PER_FREE_BYTE_MAX));
+    let reusable = facts.reusable_bytes.min(volume.free_bytes.saturating_mul(REUSABLE_PER_FREE_BYTE_MAX));
     let free = volume.free_bytes.saturating_add(reusable);
     let (shared_log, log_room) = match facts.log_volume {
         Some(log) if log.device == volume.device => (facts.log_bytes, u64::MAX),
-        Some(log) => (
-            0,
-            log.free_bytes
-                .saturating_add(facts.log_bytes / RELEASABLE_LOG_DIVISOR),
-        ),
+        Some(log) => (0, log.free_bytes.saturating_add(facts.log_bytes / RELEASABLE_LOG_DIVISOR)),
         None => (0, u64::MAX),
     };
     let reserve = volume.reserve_bytes();
     let writable = free.saturating_sub(facts.pending_bytes + reserve / PACED_RESERVE_DIVISOR);
     decision.room.bytes = Some(writable.min(log_room));
     decision.room.reserve_bytes = reserve;
-    decision.intake_bytes = Some(intake_bytes(
-        facts,
-        free.saturating_sub(reserve / INTAKE_RESERVE_DIVISOR),
-    ));
+    decision.intake_bytes = Some(intake_bytes(facts, free.saturating_sub(reserve / INTAKE_RESERVE_DIVISOR)));
 
-    let without_log = free
-        .saturating_add(shared_log)
-        .saturating_sub(facts.pending_bytes);
+    let without_log = free.saturating_add(shared_log).saturating_sub(facts.pending_bytes);
     let keeps_too_much = |bytes| bytes > allowance(volume, without_log.saturating_add(bytes));
-    decision.gives_up_long_reads = facts
-        .long_reads
-        .is_some_and(|reads| keeps_too_much(reads.disk_bytes));
+    decision.gives_up_long_reads = facts.long_reads.is_some_and(|reads| keeps_too_much(reads.disk_bytes));
 
     let left = without_log.saturating_add(facts.pinned.bytes);
     let smallest_log = shared_log.min(facts.segment_bytes / SEGMENT_SHRINK_FACTOR * SMALLEST_LOG_SEGMENTS);
@@ -301,9 +280,7 @@ fn intake_bytes(facts: &Facts, database_bytes: u64) -> u64 {
     // rest for spare segments.
     let log_bytes = facts.log_volume.map_or(u64::MAX, |log| log.free_bytes);
     let for_log = log_bytes.saturating_sub(facts.pending_bytes);
-    let small_writes = facts
-        .data_volume
-        .map_or(0, |volume| volume.reserve_bytes() / SMALL_WRITES_DIVISOR);
+    let small_writes = facts.data_volume.map_or(0, |volume| volume.reserve_bytes() / SMALL_WRITES_DIVISOR);
     (for_database.min(for_log) / INTAKE_DIVISOR).max(small_writes.saturating_sub(facts.pending_bytes))
 }
 
@@ -376,11 +353,7 @@ impl Data {
     /// revisions.
     fn history_bytes(self) -> u64 {
         // Mutant: all data counts as history.
-        let live_bytes = if mutant!("live-data-as-history") {
-            0
-        } else {
-            self.live_bytes.1
-        };
+        let live_bytes = if mutant!("live-data-as-history") { 0 } else { self.live_bytes.1 };
         self.in_use_bytes.saturating_sub(live_bytes)
     }
 }

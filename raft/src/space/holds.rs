@@ -33,11 +33,7 @@ impl Hold {
     /// # Errors
     /// The reader must release its checkpoint.
     pub fn check(&self) -> Result<(), GivenUp> {
-        if self.0.is_cancelled() {
-            Err(GivenUp)
-        } else {
-            Ok(())
-        }
+        if self.0.is_cancelled() { Err(GivenUp) } else { Ok(()) }
     }
 
     /// Resolves when the reader must release its checkpoint.
@@ -82,10 +78,7 @@ fn cost<'a>(baselines: impl Iterator<Item = &'a mut FileUsage>, usage: FileUsage
     let since = current.unwrap_or(usage);
     let bytes = replaced_bytes + usage.overhead_bytes - since.overhead_bytes;
     let size_before = if replaced_bytes > 0 { 0 } else { since.disk_bytes };
-    Pinned {
-        bytes,
-        growth_bytes: bytes.min(usage.disk_bytes - size_before),
-    }
+    Pinned { bytes, growth_bytes: bytes.min(usage.disk_bytes - size_before) }
 }
 
 /// The holds of one member. There is at most one for each peer, each backup in flight, and the archive.
@@ -97,21 +90,14 @@ pub(crate) struct Holds {
 
 impl Holds {
     pub(crate) fn new(store: StoreReader) -> Self {
-        Self {
-            store,
-            holders: Mutex::default(),
-        }
+        Self { store, holders: Mutex::default() }
     }
 
     /// Registers a reader that is about to pin the newest checkpoint. `name` describes it in the log.
     pub(crate) fn register(&self, name: &'static str) -> Hold {
         let (hold, baseline) = (Hold::default(), self.store.tables().file_usage());
         let token = Arc::downgrade(&hold.0);
-        self.holders.lock().push(Holder {
-            name,
-            token,
-            baseline,
-        });
+        self.holders.lock().push(Holder { name, token, baseline });
         hold
     }
 

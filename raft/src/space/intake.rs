@@ -31,8 +31,7 @@ struct Totals {
 
 impl Totals {
     fn allow(&self, bytes: u64) -> bool {
-        self.limit
-            .is_none_or(|limit| bytes <= limit.saturating_sub(self.admitted))
+        self.limit.is_none_or(|limit| bytes <= limit.saturating_sub(self.admitted))
     }
 }
 
@@ -137,10 +136,7 @@ mod tests {
     async fn an_append_waits_until_the_budget_has_its_bytes() {
         let intake = Intake::default();
         intake.renew(0, Some(10));
-        assert_eq!(
-            [6, 6, 4, 0].map(|bytes| intake.try_take(bytes).is_some()),
-            [true, false, true, true]
-        );
+        assert_eq!([6, 6, 4, 0].map(|bytes| intake.try_take(bytes).is_some()), [true, false, true, true]);
         let mut append = pin!(intake.take(6));
         for (budget, is_admitted) in [(0, false), (5, false), (6, true)] {
             intake.renew(intake.logged_bytes(), Some(budget));
@@ -155,10 +151,7 @@ mod tests {
         let measured = intake.logged_bytes();
         drop((on_its_way, intake.try_take(4)));
         intake.renew(measured, Some(10));
-        assert_eq!(
-            [4, 3].map(|bytes| intake.try_take(bytes).is_some()),
-            [false, true]
-        );
+        assert_eq!([4, 3].map(|bytes| intake.try_take(bytes).is_some()), [false, true]);
     }
 
     #[tokio::test]

@@ -40,10 +40,7 @@ impl LagTracker {
         now: Instant,
     ) -> Vec<u64> {
         if self.term != log.term {
-            *self = Self {
-                term: log.term,
-                ..Self::default()
-            };
+            *self = Self { term: log.term, ..Self::default() };
         }
         self.recent_commits.push_back((now, log.committed));
         while let Some(&(at, committed)) = self.recent_commits.front()
@@ -53,10 +50,7 @@ impl LagTracker {
             self.recent_commits.pop_front();
         }
         let lags = |index| index < self.overdue || (1..log.purged).contains(&index);
-        matched
-            .into_iter()
-            .filter_map(|(id, index)| lags(index).then_some(id))
-            .collect()
+        matched.into_iter().filter_map(|(id, index)| lags(index).then_some(id)).collect()
     }
 }
 
@@ -77,11 +71,7 @@ mod tests {
             (60, 1, 901, 900, false, "the cluster was idle"),
             (61, 2, 902, 0, false, "the leader was elected again"),
         ] {
-            let log = LogState {
-                term,
-                committed,
-                purged: 10,
-            };
+            let log = LogState { term, committed, purged: 10 };
             let lagging = tracker.lagging(log, [(2, matched)], start + Duration::from_secs(second));
             assert_eq!(lagging == [2], lags, "{why}");
         }

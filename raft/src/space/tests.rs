@@ -18,15 +18,8 @@ fn member([free, log, pinned, history, live]: [u64; 5]) -> Facts {
         log_bytes: log,
         segment_bytes: 64,
         used_bytes: pinned + history + live,
-        pinned: Pinned {
-            bytes: pinned,
-            growth_bytes: pinned,
-        },
-        data: Data {
-            in_use_bytes: history + live,
-            live_bytes: (live, live),
-            ..Data::default()
-        },
+        pinned: Pinned { bytes: pinned, growth_bytes: pinned },
+        data: Data { in_use_bytes: history + live, live_bytes: (live, live), ..Data::default() },
         is_voter: true,
         ..Facts::default()
     }
@@ -38,16 +31,10 @@ fn given_up(facts: &Facts) -> String {
         (decision.log.file_bytes < facts.log_bytes, "log"),
         (decision.gives_up_oldest_hold, "hold"),
         (decision.gives_up_long_reads, "reads"),
-        (
-            decision.cluster.history_fills_disks || decision.cluster.history_fills_quota,
-            "history",
-        ),
+        (decision.cluster.history_fills_disks || decision.cluster.history_fills_quota, "history"),
         (decision.cluster.disks_are_full, "puts"),
     ];
-    let names: Vec<_> = all
-        .into_iter()
-        .filter_map(|(goes, name)| goes.then_some(name))
-        .collect();
+    let names: Vec<_> = all.into_iter().filter_map(|(goes, name)| goes.then_some(name)).collect();
     names.join(" ")
 }
 
@@ -92,28 +79,9 @@ fn things_are_given_up_in_order_and_only_if_that_helps() {
 fn space_that_comes_back_or_is_unknown_costs_nothing() {
     let full = || member([60, 10, 0, 600, 100]);
     assert_eq!(given_up(&full()), "history puts");
-    assert_eq!(
-        given_up(&Facts {
-            reusable_bytes: 800,
-            ..full()
-        }),
-        ""
-    );
-    assert_eq!(
-        given_up(&Facts {
-            is_rewriting: true,
-            ..full()
-        }),
-        ""
-    );
-    assert_eq!(
-        given_up(&Facts {
-            data_volume: None,
-            log_volume: None,
-            ..full()
-        }),
-        ""
-    );
+    assert_eq!(given_up(&Facts { reusable_bytes: 800, ..full() }), "");
+    assert_eq!(given_up(&Facts { is_rewriting: true, ..full() }), "");
+    assert_eq!(given_up(&Facts { data_volume: None, log_volume: None, ..full() }), "");
 }
 
 #[test]
@@ -127,19 +95,13 @@ fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
 
 #[test]
 fn history_that_takes_little_disk_space_stays() {
-    let compressed = Facts {
-        used_bytes: 16,
-        ..member([10, 2, 0, 600, 100])
-    };
+    let compressed = Facts { used_bytes: 16, ..member([10, 2, 0, 600, 100]) };
     assert_eq!(given_up(&compressed), "puts");
 }
 
 #[test]
 fn the_log_makes_room_for_what_the_database_has_yet_to_write() {
-    let facts = Facts {
-        pending_bytes: 300,
-        ..member([500, 700, 0, 300, 100])
-    };
+    let facts = Facts { pending_bytes: 300, ..member([500, 700, 0, 300, 100]) };
     assert_eq!(given_up(&facts), "log");
     assert_eq!(decide(&facts).room.bytes, Some(150));
 }
@@ -156,18 +118,9 @@ fn a_log_on_another_volume_follows_that_volume() {
 
 #[test]
 fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
-    let room = |pressure, bytes| {
-        Some(Room {
-            pressure,
-            bytes: Some(bytes),
-            reserve_bytes: 100,
-        })
-    };
-    let (ample, short, full) = (
-        room(Pressure::None, 1 << 40),
-        room(Pressure::Short, 300),
-        room(Pressure::Full, 50),
-    );
+    let room = |pressure, bytes| Some(Room { pressure, bytes: Some(bytes), reserve_bytes: 100 });
+    let (ample, short, full) =
+        (room(Pressure::None, 1 << 40), room(Pressure::Short, 300), room(Pressure::Full, 50));
     let (old_release, down) = (Some(Room::default()), None);
     for (own_free, is_voter, others, expected, rate) in [
         (50, true, vec![ample, ample], "", None),
@@ -180,20 +133,10 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
         (150, true, vec![ample, down], "history", Some(20)),
         (1 << 40, true, vec![short, full], "history", Some(60)),
         (1 << 40, true, vec![full, down], "history puts", Some(10)),
-        (
-            1 << 40,
-            true,
-            vec![room(Pressure::Full, 5 << 20), down],
-            "",
-            Some(1 << 20),
-        ),
+        (1 << 40, true, vec![room(Pressure::Full, 5 << 20), down], "", Some(1 << 20)),
         (50, true, vec![full, ample], "history puts", Some(10)),
     ] {
-        let facts = Facts {
-            is_voter,
-            other_voters: others,
-            ..member([own_free, 0, 0, 1200, 100])
-        };
+        let facts = Facts { is_voter, other_voters: others, ..member([own_free, 0, 0, 1200, 100]) };
         assert_eq!(given_up(&facts), expected, "{facts:?}");
         assert_eq!(decide(&facts).cluster.write_bytes_per_second, rate, "{facts:?}");
     }
@@ -201,13 +144,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
 
 fn with_quota(in_use_bytes: u64, live_bytes: (u64, u64), has_alarm: bool) -> Facts {
     Facts {
-        data: Data {
-            quota_bytes: Some(100),
-            in_use_bytes,
-            live_bytes,
-            has_alarm,
-            is_deleting: false,
-        },
+        data: Data { quota_bytes: Some(100), in_use_bytes, live_bytes, has_alarm, is_deleting: false },
         ..member([1000, 0, 0, 0, 0])
     }
 }
@@ -263,10 +200,7 @@ fn a_follower_accepts_only_the_entries_that_its_log_and_its_database_can_take() 
         ([44_096, 44_096, 0, 12_000, 4_000], "pending entries count twice"),
         ([44_096, 44_096, 0, 20_000, 0], "pending entries need it all"),
         ([14_096, 14_096, 0, 0, 2_500], "within the reserve"),
-        (
-            [14_000, 14_000, 100_000, 0, 3_500],
-            "free pages do not help the log",
-        ),
+        ([14_000, 14_000, 100_000, 0, 3_500], "free pages do not help the log"),
         ([900_000, 12_000, 0, 0, 3_000], "the log's own volume is short"),
         ([900_000, 6_000, 0, 6_000, 0], "pending entries have half of it"),
         ([4_000, 4_000, 0, 56, 200], "small writes"),

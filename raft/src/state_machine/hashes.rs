@@ -50,15 +50,9 @@ impl StateHashes {
 
     /// Returns the response to a peer's request for the hash at an index.
     pub(crate) fn answer(&self, request: &peer::StateHashRequest) -> peer::StateHashReply {
-        let known = (request.formula == FORMULA)
-            .then(|| self.at(request.index))
-            .flatten();
+        let known = (request.formula == FORMULA).then(|| self.at(request.index)).flatten();
         match known {
-            Some((at, hash)) => peer::StateHashReply {
-                known: true,
-                term: at.term,
-                hash,
-            },
+            Some((at, hash)) => peer::StateHashReply { known: true, term: at.term, hash },
             None => peer::StateHashReply::default(),
         }
     }

@@ -135,10 +135,7 @@ impl Memberships {
     fn at(&self, at: Option<LogPosition>) -> StoredMembership {
         let at = at.map(log_id);
         let mut known = self.known.lock();
-        let later = known
-            .iter()
-            .position(|membership| *membership.log_id() > at)
-            .unwrap_or(known.len());
+        let later = known.iter().position(|membership| *membership.log_id() > at).unwrap_or(known.len());
         if later > 1 {
             known.drain(..later - 1);
         }
@@ -179,11 +176,7 @@ impl Commands {
     ) -> Result<(), Fault> {
         fail_point!("beforeApplyOneEntryNormal");
         let tally = Tally::of(&self.proposals);
-        let mut sink = Sink {
-            feeds,
-            tally,
-            began: self.began,
-        };
+        let mut sink = Sink { feeds, tally, began: self.began };
         let decoded = self.decoded.unwrap_or_else(|| DecodedBatch::of(&self.proposals));
         if prefetches && decoded.reads_values() {
             store.reader().prefetch_for(&decoded)?;
@@ -254,9 +247,7 @@ impl StateMachine {
             memberships.add(StoredMembership::new(at.map(log_id), membership));
         }
         feeds.membership.send_replace(Arc::new(memberships.newest()));
-        feeds
-            .applied
-            .send_replace((store.applied(), store.reader().revision()));
+        feeds.applied.send_replace((store.applied(), store.reader().revision()));
         if let Some(at) = store.applied() {
             feeds.hashes.record(at, store.rolling_hash());
         }
@@ -280,9 +271,7 @@ impl StateMachine {
     }
 
     fn store(&mut self) -> &mut Store {
-        self.store
-            .as_mut()
-            .expect("openraft calls one method at a time, and each puts the store back")
+        self.store.as_mut().expect("openraft calls one method at a time, and each puts the store back")
     }
 
     async fn apply_entry(&mut self, id: LogId, payload: Payload) -> Result<(), Blocked> {
@@ -293,20 +282,12 @@ impl StateMachine {
             let proposals = batch.proposals();
             let offloads = self.executor.offloads_payloads() && proposals.len() >= OFFLOAD_ENTRY_BYTES_MIN;
             let decoded = (!offloads).then(|| DecodedBatch::of(&proposals));
-            self.apply_commands(Commands {
-                at,
-                proposals,
-                decoded,
-                began,
-            })
-            .await?;
+            self.apply_commands(Commands { at, proposals, decoded, began }).await?;
         } else if let Some(membership) =
             apply_entry(self.store(), id, payload, &mut ()).map_err(Blocked::Fault)?
         {
             self.memberships.add(StoredMembership::new(Some(id), membership));
-            self.feeds
-                .membership
-                .send_replace(Arc::new(self.memberships.newest()));
+            self.feeds.membership.send_replace(Arc::new(self.memberships.newest()));
         }
         let hash = self.store().rolling_hash();
         self.feeds.hashes.record(at, hash);
@@ -330,19 +311,13 @@ impl StateMachine {
     /// otherwise.
     async fn apply_commands(&mut self, commands: Commands) -> Result<(), Blocked> {
         let store = self.store.as_mut().expect("no other method is in progress");
-        let is_cached = |decoded| {
-            matches!(
-                budget::without_waiting(|| store.reader().prefetch_for(decoded)),
-                Ok(Ok(()))
-            )
-        };
+        let is_cached =
+            |decoded| matches!(budget::without_waiting(|| store.reader().prefetch_for(decoded)), Ok(Ok(())));
         if let Some(decoded) = &commands.decoded
             && !decoded.is_long()
             && (!decoded.reads_values() || is_cached(decoded))
         {
-            return commands
-                .apply(store, &self.feeds, &self.metrics, false)
-                .map_err(Blocked::Fault);
+            return commands.apply(store, &self.feeds, &self.metrics, false).map_err(Blocked::Fault);
         }
         // Publish the preceding entries now, so that the reads that wait for them do not also wait for this
         // slow one.
@@ -362,10 +337,7 @@ impl StateMachine {
         let store = self.store();
         let (applied, reader) = (store.applied(), store.reader());
         let now @ (revision, _) = (reader.revision(), reader.auth_version());
-        debug_assert!(
-            self.feeds.applied.borrow().0 <= applied,
-            "the applied position decreased"
-        );
+        debug_assert!(self.feeds.applied.borrow().0 <= applied, "the applied position decreased");
         self.feeds.applied.send_replace((applied, revision));
         if std::mem::replace(&mut self.announced, now) != now {
             self.feeds.revisions.send_replace(revision);
@@ -456,12 +428,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let id = entry.log_id();
-            self.apply_entry(id, entry.payload)
-                .await
-                .map_err(|blocked| match blocked {
-                    Blocked::Fault(fault) => self.stop(fault),
-                    interrupted => interrupted.into(),
-                })?;
+            self.apply_entry(id, entry.payload).await.map_err(|blocked| match blocked {
+                Blocked::Fault(fault) => self.stop(fault),
+                interrupted => interrupted.into(),
+            })?;
             if let Some(responder) = responder {
                 responder.send(());
             }

@@ -52,19 +52,12 @@ impl SnapshotSource {
         executor: Executor,
         open: Arc<dyn Fn() -> Result<ImageWriter, Fault> + Send + Sync>,
     ) -> Self {
-        Self {
-            storage,
-            executor,
-            open,
-        }
+        Self { storage, executor, open }
     }
 
     /// Forces a durable checkpoint and opens it for reading.
     pub(crate) async fn open(&self) -> io::Result<ImageWriter> {
-        self.storage
-            .checkpoint()
-            .await
-            .ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
+        self.storage.checkpoint().await.ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
         let open = self.open.clone();
         Ok(self.executor.blocking(move || open()).await?)
     }
@@ -109,10 +102,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let durable = durable.ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
         let last_membership = self.memberships.at(Some(durable));
         Ok(Snapshot {
-            meta: SnapshotMeta {
-                last_log_id: Some(log_id(durable)),
-                last_membership,
-            },
+            meta: SnapshotMeta { last_log_id: Some(log_id(durable)), last_membership },
             snapshot: SnapshotData::Checkpoint,
         })
     }
@@ -125,10 +115,7 @@ impl StateMachine {
         at: Option<LogPosition>,
     ) -> openraft::alias::SnapshotOf<TypeConfig, SnapshotData> {
         Snapshot {
-            meta: SnapshotMeta {
-                last_log_id: at.map(log_id),
-                last_membership: self.memberships.at(at),
-            },
+            meta: SnapshotMeta { last_log_id: at.map(log_id), last_membership: self.memberships.at(at) },
             snapshot: SnapshotData::Checkpoint,
         }
     }
@@ -155,9 +142,8 @@ impl StateMachine {
             disk.sync_directory(&member)
         };
         let path = self.database.clone();
-        let keeping = self
-            .executor
-            .blocking(move || keep().map_err(|source| Fault::io("link", &path, source)));
+        let keeping =
+            self.executor.blocking(move || keep().map_err(|source| Fault::io("link", &path, source)));
         keeping.await.map_err(|blocked| match blocked {
             Blocked::Fault(fault) => self.stop(fault),
             interrupted => interrupted.into(),
@@ -187,10 +173,7 @@ impl StateMachine {
         if let Some(upto) = announced {
             self.log.announce(upto).await?;
         }
-        let store = self
-            .store
-            .take()
-            .expect("openraft installs one snapshot at a time");
+        let store = self.store.take().expect("openraft installs one snapshot at a time");
         let (storage, log) = (self.storage.clone(), self.log.clone());
         let disk = self.disk.clone();
         let database = self.database.clone();
@@ -235,9 +218,7 @@ impl StateMachine {
         }
         self.store = Some(store);
         self.memberships.add(meta.last_membership.clone());
-        self.feeds
-            .membership
-            .send_replace(Arc::new(meta.last_membership.clone()));
+        self.feeds.membership.send_replace(Arc::new(meta.last_membership.clone()));
         let _ = self.feeds.leases.send(LeaseChange::Reset);
         self.publish();
         Ok(())

@@ -3,10 +3,7 @@
 //! This crate is an internal part of Kelson. `ARCHITECTURE.md` has the table of its groups of commands.
 
 #![warn(unreachable_pub)]
-#![allow(
-    missing_docs,
-    reason = "an item is public only because another crate of the program uses it"
-)]
+#![allow(missing_docs, reason = "an item is public only because another crate of the program uses it")]
 
 pub mod backup;
 pub mod client;

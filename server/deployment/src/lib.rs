@@ -4,10 +4,7 @@
 //! This crate is an internal part of Kelson.
 
 #![warn(unreachable_pub)]
-#![allow(
-    missing_docs,
-    reason = "an item is public only because another crate of the program uses it"
-)]
+#![allow(missing_docs, reason = "an item is public only because another crate of the program uses it")]
 
 pub mod cluster;
 mod drop_ins;

@@ -43,8 +43,7 @@ impl Start {
     /// Returns the start of the process with `environment`.
     pub(crate) fn of(environment: &[(String, String)]) -> Self {
         let text = environment.iter().find(|(name, _)| name == START_VARIABLE);
-        text.and_then(|(_, text)| serde_json::from_str(text).ok())
-            .unwrap_or_default()
+        text.and_then(|(_, text)| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
     /// Returns the process's `environment` as the container has given it.
@@ -52,10 +51,7 @@ impl Start {
         let kept = environment
             .iter()
             .filter(|(name, _)| name != START_VARIABLE && !self.replaced.contains_key(name));
-        let replaced = self
-            .replaced
-            .iter()
-            .filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+        let replaced = self.replaced.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
         kept.cloned().chain(replaced).collect()
     }
 }
@@ -75,29 +71,18 @@ impl Launch {
     /// If the file cannot be read, or has a mistake.
     pub fn begin(arguments: &[String], environment: &[(String, String)]) -> anyhow::Result<Option<Self>> {
         let start = Start::of(environment);
-        let manifest = Unit::of_static_pod(
-            arguments.to_vec(),
-            start.original(environment).into_iter().collect(),
-        );
+        let manifest =
+            Unit::of_static_pod(arguments.to_vec(), start.original(environment).into_iter().collect());
         let Some(directory) = static_pod::directory(&manifest) else {
             return Ok(None);
         };
-        let launch = Self {
-            manifest,
-            directory,
-            start,
-        };
+        let launch = Self { manifest, directory, start };
         let path = launch.file();
         let context = || format!("cannot use {}", path.display());
         match fs::read_to_string(&path) {
             _ if launch.start.id != 0 => Ok(Some(launch)),
             // Outside of a pod, `kelson` beside the certificate may be this program.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Ok(Some(launch))
             }
             // Only root can read the directory, and a pod's member is the first process of its container.
@@ -135,8 +120,7 @@ impl Launch {
 
     /// Returns the command line without the flags that the file replaces.
     pub fn arguments(&self) -> Vec<String> {
-        self.manifest
-            .flags_beside(&static_pod::effective(&self.start.variables, &self.manifest))
+        self.manifest.flags_beside(&static_pod::effective(&self.start.variables, &self.manifest))
     }
 
     /// Logs what the file changes, and what it cannot change.

@@ -34,11 +34,7 @@ fn bench(criterion: &mut Criterion) {
         group.throughput(Throughput::Elements(pairs as u64));
         group.bench_function(BenchmarkId::new("range reply of 1 KiB pairs", pairs), |bencher| {
             bencher.iter(|| {
-                let result = RangeResult {
-                    kvs: kvs.clone(),
-                    more: false,
-                    count: pairs as u64,
-                };
+                let result = RangeResult { kvs: kvs.clone(), more: false, count: pairs as u64 };
                 let reply = range_reply(pb::ResponseHeader::default(), result);
                 runtime.block_on(encode(reply)).unwrap()
             });

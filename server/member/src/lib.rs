@@ -33,10 +33,7 @@
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
 #![warn(unreachable_pub)]
-#![allow(
-    missing_docs,
-    reason = "an item is public only because another crate of the program uses it"
-)]
+#![allow(missing_docs, reason = "an item is public only because another crate of the program uses it")]
 
 pub mod api;
 pub mod archive;

@@ -24,9 +24,7 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)], progra
         Ok(launch) => launch,
         Err(cause) => return end(Ending::Invalid(format!("{cause:#}"))),
     };
-    let arguments = launch
-        .as_ref()
-        .map_or_else(|| arguments.to_vec(), Launch::arguments);
+    let arguments = launch.as_ref().map_or_else(|| arguments.to_vec(), Launch::arguments);
     match Config::load(&arguments, environment, config::default_route_address) {
         Ok((config, notes)) => {
             let code = serve(config, &notes, environment, launch.as_ref());

@@ -84,10 +84,7 @@ const COMPLETION: Command = Command {
     flags: &[],
     run: |arguments, _| match completion::script(&KELSON, &arguments.operands[0]) {
         Some(script) => Ok(print(&script)?),
-        None => Err(CommandError::Syntax(format!(
-            "expected one of {}",
-            completion::SHELLS.join(", ")
-        ))),
+        None => Err(CommandError::Syntax(format!("expected one of {}", completion::SHELLS.join(", ")))),
     },
 };
 
@@ -121,16 +118,8 @@ const HELP: Command = Command {
 const ETCDCTL_COMMANDS: &str = "check elect lock make-mirror txn";
 
 /// The groups whose commands may be abbreviated, as in `user del`, because etcdctl allows that.
-const ABBREVIATED_GROUPS: [&str; 8] = [
-    "alarm",
-    "auth",
-    "downgrade",
-    "endpoint",
-    "lease",
-    "member",
-    "role",
-    "user",
-];
+const ABBREVIATED_GROUPS: [&str; 8] =
+    ["alarm", "auth", "downgrade", "endpoint", "lease", "member", "role", "user"];
 
 /// Runs the `kelson` program with this process's arguments and environment.
 pub fn main() -> ExitCode {
@@ -227,10 +216,7 @@ fn unknown(group: &Command, word: &str, flags: &[String]) -> CommandError {
         }
         [] => String::new(),
     };
-    CommandError::Syntax(format!(
-        "unknown command {:?}{suggestion}",
-        without_password(word)
-    ))
+    CommandError::Syntax(format!("unknown command {:?}{suggestion}", without_password(word)))
 }
 
 /// Runs the subcommand that `words` name, and reports its failure in one line.
@@ -247,10 +233,7 @@ fn run(words: &[String], environment: &[(String, String)]) -> ExitCode {
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(CommandError::Reported) => ExitCode::FAILURE,
         Err(CommandError::Syntax(cause)) => {
-            say(&format!(
-                "kelson{name}: {}; see 'kelson help{name}'\n",
-                printable(&cause)
-            ));
+            say(&format!("kelson{name}: {}; see 'kelson help{name}'\n", printable(&cause)));
             ExitCode::from(EXIT_SYNTAX)
         }
         Err(cause) => {
@@ -290,11 +273,7 @@ fn arm_fail_points() -> anyhow::Result<()> {
 /// Replaces this process with `etcdctl` or `etcdutl`, which an image may have been built with. Returns only
 /// if that fails, with the shell's exit code for a missing command.
 fn execute_etcd_tool(program: &str) -> ExitCode {
-    let error = std::process::Command::new(program)
-        .args(std::env::args_os().skip(2))
-        .exec();
-    say(&format!(
-        "kelson: cannot run {program:?}, which is etcd's tool and not part of Kelson: {error}\n"
-    ));
+    let error = std::process::Command::new(program).args(std::env::args_os().skip(2)).exec();
+    say(&format!("kelson: cannot run {program:?}, which is etcd's tool and not part of Kelson: {error}\n"));
     ExitCode::from(127)
 }

@@ -113,9 +113,7 @@ fn listed(command: &'static Command) -> Vec<&'static Command> {
 /// Returns the example of `command`, which that command's own parser must accept.
 fn example(command: &Command) -> &'static str {
     let parse = |line: &str| {
-        let (found, words) = find(&shlex::split(line).unwrap())
-            .ok()
-            .unwrap_or_else(|| panic!("{line}"));
+        let (found, words) = find(&shlex::split(line).unwrap()).ok().unwrap_or_else(|| panic!("{line}"));
         assert!(found.parse(&words, &[]).is_ok(), "{line}");
         found.name
     };
@@ -129,16 +127,10 @@ fn escaped(text: &str) -> String {
 
 fn table(flags: &[Flag]) -> String {
     let row = |flag: &Flag| {
-        let letter = flag
-            .letter
-            .map(|letter| format!("`-{letter}`, "))
-            .unwrap_or_default();
-        let default = Some(flag.default)
-            .filter(|default| !default.is_empty())
-            .map(|default| format!("`{default}`"));
-        let variable = flag
-            .variable()
-            .map(|variable| format!(" Variable: `{variable}`."));
+        let letter = flag.letter.map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
+        let default =
+            Some(flag.default).filter(|default| !default.is_empty()).map(|default| format!("`{default}`"));
+        let variable = flag.variable().map(|variable| format!(" Variable: `{variable}`."));
         format!(
             "| {letter}`--{}` | {} | {}{} |\n",
             flag.name,
@@ -147,11 +139,7 @@ fn table(flags: &[Flag]) -> String {
             variable.unwrap_or_default()
         )
     };
-    let rows: String = flags
-        .iter()
-        .filter(|flag| !flag.help.is_empty())
-        .map(row)
-        .collect();
+    let rows: String = flags.iter().filter(|flag| !flag.help.is_empty()).map(row).collect();
     match rows.is_empty() {
         true => rows,
         false => format!("\n| flag | default | meaning |\n|---|---|---|\n{rows}"),
@@ -160,27 +148,16 @@ fn table(flags: &[Flag]) -> String {
 
 fn section(command: &Command) -> String {
     let mut flags = command.flags();
-    let has_connection = connection::FLAGS
-        .iter()
-        .all(|shared| flags.iter().any(|flag| flag.name == shared.name));
+    let has_connection =
+        connection::FLAGS.iter().all(|shared| flags.iter().any(|flag| flag.name == shared.name));
     flags.retain(|flag| {
         !has_connection
-            || !connection::FLAGS
-                .iter()
-                .any(|shared| (shared.name, shared.help) == (flag.name, flag.help))
+            || !connection::FLAGS.iter().any(|shared| (shared.name, shared.help) == (flag.name, flag.help))
     });
-    let about = if command.about.is_empty() {
-        command.summary
-    } else {
-        command.about
-    };
+    let about = if command.about.is_empty() { command.summary } else { command.about };
     let usage = format!("kelson {} {}", command.name, command.synopsis);
     let mut text = format!("\n## kelson {}\n\n`{}`\n", command.name, usage.trim_end());
-    text.extend(
-        about
-            .lines()
-            .map(|paragraph| format!("\n{}\n", paragraph.replace('<', "&lt;"))),
-    );
+    text.extend(about.lines().map(|paragraph| format!("\n{}\n", paragraph.replace('<', "&lt;"))));
     text += &table(&flags);
     if has_connection {
         text += "\nIt takes the [connection flags](#connection-flags).\n";

@@ -8,26 +8,15 @@ use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::connection;
 
 fn all(command: &'static Command) -> Vec<&'static Command> {
-    command
-        .subcommands()
-        .iter()
-        .flat_map(all)
-        .chain([command])
-        .collect()
+    command.subcommands().iter().flat_map(all).chain([command]).collect()
 }
 
 fn parse(line: &str, environment: &[(&str, &str)]) -> (&'static str, Arguments) {
     let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-    let environment: Vec<_> = environment
-        .iter()
-        .map(|&(name, value)| (name.into(), value.into()))
-        .collect();
+    let environment: Vec<_> = environment.iter().map(|&(name, value)| (name.into(), value.into())).collect();
     assert!(names_a_command(&words), "{line}");
     let (command, words) = find(&words).map_err(|(_, error)| error).unwrap();
-    (
-        command.name,
-        command.parse(&words, &environment).unwrap().unwrap(),
-    )
+    (command.name, command.parse(&words, &environment).unwrap().unwrap())
 }
 
 fn endpoints(line: &str, environment: &[(&str, &str)]) -> String {
@@ -37,23 +26,16 @@ fn endpoints(line: &str, environment: &[(&str, &str)]) -> String {
 #[test]
 fn the_list_of_commands_fits_a_screen() {
     let help = KELSON.help();
-    assert!(
-        help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 100),
-        "{help}"
-    );
+    assert!(help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 100), "{help}");
 }
 
 #[test]
 fn the_list_of_commands_names_each_once() {
     let help = KELSON.help();
     let rows = help.split_once("Commands:\n").unwrap().1.lines();
-    let mut listed: Vec<_> = rows
-        .flat_map(|row| row.trim().split("  ").next().unwrap().split(", "))
-        .collect();
-    let commands = KELSON
-        .subcommands()
-        .iter()
-        .filter(|command| !command.summary.is_empty());
+    let mut listed: Vec<_> =
+        rows.flat_map(|row| row.trim().split("  ").next().unwrap().split(", ")).collect();
+    let commands = KELSON.subcommands().iter().filter(|command| !command.summary.is_empty());
     let mut names: Vec<_> = commands.map(|command| command.name).collect();
     listed.sort_unstable();
     names.sort_unstable();
@@ -69,15 +51,8 @@ fn a_flag_takes_a_value_in_all_commands_or_in_none() {
     assert_eq!(parse("get --prefix /a", &[]).1.operands, ["/a"]);
     for flag in flags.iter().filter(|flag| flag.name != "prefix") {
         let of_server = kelson_member::config::flags::find(flag.name).map(|flag| flag.arity());
-        let arities = flags
-            .iter()
-            .filter(|other| other.name == flag.name)
-            .map(|other| other.arity);
-        assert!(
-            arities.chain(of_server).all(|arity| arity == flag.arity),
-            "{}",
-            flag.name
-        );
+        let arities = flags.iter().filter(|other| other.name == flag.name).map(|other| other.arity);
+        assert!(arities.chain(of_server).all(|arity| arity == flag.arity), "{}", flag.name);
     }
 }
 
@@ -107,10 +82,7 @@ fn a_members_command_line_names_no_command() {
         "gateway start",
         "-discovery-token dev",
     ] {
-        assert!(
-            !names_a_command(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()),
-            "{line}"
-        );
+        assert!(!names_a_command(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()), "{line}");
     }
 }
 
@@ -143,17 +115,11 @@ fn endpoints_are_read_as_etcdctl_reads_them() {
 
 #[test]
 fn connection_flags_mean_what_they_mean_to_etcdctl() {
-    assert_eq!(
-        endpoints("doctor", &[("ETCDCTL_DIAL_TIMEOUT", "5")]),
-        "http://127.0.0.1:2379"
-    );
+    assert_eq!(endpoints("doctor", &[("ETCDCTL_DIAL_TIMEOUT", "5")]), "http://127.0.0.1:2379");
     let left_over = [("ETCDCTL_ENDPOINTS", "c:3"), ("ETCDCTL_DISCOVERY_SRV", "invalid")];
     assert_eq!(endpoints("doctor", &left_over), "http://c:3");
     assert_eq!(
-        endpoints(
-            "doctor --insecure-transport=false",
-            &[("ETCDCTL_ENDPOINTS", "c:3")]
-        ),
+        endpoints("doctor --insecure-transport=false", &[("ETCDCTL_ENDPOINTS", "c:3")]),
         "https://c:3"
     );
     let (_, arguments) = parse(
@@ -162,42 +128,26 @@ fn connection_flags_mean_what_they_mean_to_etcdctl() {
     );
     let (access, seconds) = (connection::access(&arguments).unwrap(), Duration::from_secs);
     assert_eq!(access.credentials, Some(("a".into(), "b:c".into())));
-    assert_eq!(
-        (access.dial_timeout, access.timeout),
-        (Some(seconds(3)), seconds(13))
-    );
+    assert_eq!((access.dial_timeout, access.timeout), (Some(seconds(3)), seconds(13)));
     assert_eq!(access.keepalive, Some((seconds(10), seconds(6))));
 }
 
 #[test]
 fn a_commands_own_flags_have_no_variable() {
     // `etcdctl member add` may have left it, and it must not select a member to remove.
-    assert_eq!(
-        parse("shrink", &[("ETCDCTL_PEER_URLS", "http://a:1")])
-            .1
-            .text("peer-urls"),
-        None
-    );
+    assert_eq!(parse("shrink", &[("ETCDCTL_PEER_URLS", "http://a:1")]).1.text("peer-urls"), None);
 }
 
 #[test]
 fn every_tool_that_takes_keys_reads_the_members_variables() {
     let environment = [("ETCD_ENCRYPTION_KEY_COMMAND", "head -c 32 /dev/zero | base64")];
-    let takes_keys = |command: &&Command| {
-        command
-            .flags()
-            .iter()
-            .any(|flag| flag.name == "encryption-key-file")
-    };
+    let takes_keys =
+        |command: &&Command| command.flags().iter().any(|flag| flag.name == "encryption-key-file");
     let tools: Vec<_> = all(&KELSON).into_iter().filter(takes_keys).collect();
     assert_eq!(tools.len(), 12);
     for Command { name, .. } in tools {
         let line = format!("{name}{}", if name.starts_with("snapshot") { " f" } else { "" });
-        assert_eq!(
-            parse(&line, &environment).1.keys().unwrap().ids().count(),
-            1,
-            "{line}"
-        );
+        assert_eq!(parse(&line, &environment).1.keys().unwrap().ids().count(), 1, "{line}");
         let (_, empty) = parse(&format!("{line} --encryption-key-file="), &environment);
         assert_eq!(empty.keys().unwrap().ids().count(), 1, "{line}");
     }

@@ -28,11 +28,7 @@ pub(super) struct Member {
 impl Member {
     /// Returns a member that is not running yet.
     pub(super) fn new(config: Config) -> Self {
-        Self {
-            config,
-            node: Arc::default(),
-            thread: None,
-        }
+        Self { config, node: Arc::default(), thread: None }
     }
 
     /// Starts the member's thread. `ready` receives `Ok` when the member serves, and `Err` when it ends by
@@ -41,19 +37,17 @@ impl Member {
         self.stop()?;
         let stop = CancellationToken::new();
         let (config, node, stopped) = (self.config.clone(), self.node.clone(), stop.clone());
-        let thread = std::thread::Builder::new()
-            .name(self.config.name.clone())
-            .spawn(move || {
-                let name = config.name.clone();
-                let exit = run(config, &node, ready.clone(), &stopped);
-                let exit = exit.map_err(|cause| format!("{name}: {cause}"));
-                if !stopped.is_cancelled() {
-                    let removed = || format!("{name} has been removed from the cluster");
-                    // Nothing receives this once startup is over.
-                    let _ = ready.try_send(Err(exit.clone().err().unwrap_or_else(removed)));
-                }
-                exit
-            });
+        let thread = std::thread::Builder::new().name(self.config.name.clone()).spawn(move || {
+            let name = config.name.clone();
+            let exit = run(config, &node, ready.clone(), &stopped);
+            let exit = exit.map_err(|cause| format!("{name}: {cause}"));
+            if !stopped.is_cancelled() {
+                let removed = || format!("{name} has been removed from the cluster");
+                // Nothing receives this once startup is over.
+                let _ = ready.try_send(Err(exit.clone().err().unwrap_or_else(removed)));
+            }
+            exit
+        });
         self.thread = Some((stop, thread.map_err(Error::io("start a thread"))?));
         Ok(())
     }
@@ -69,18 +63,12 @@ impl Member {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.thread
-            .as_ref()
-            .is_some_and(|(_, thread)| !thread.is_finished())
+        self.thread.as_ref().is_some_and(|(_, thread)| !thread.is_finished())
     }
 
     /// Whether the member runs and has applied the highest feature level.
     pub(super) fn has_all_features(&self) -> bool {
-        let level = self
-            .node
-            .lock()
-            .as_ref()
-            .map(|node| node.reader().feature_level());
+        let level = self.node.lock().as_ref().map(|node| node.reader().feature_level());
         level == Some(FeatureLevel::MAX)
     }
 
@@ -90,10 +78,7 @@ impl Member {
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        self.node
-            .lock()
-            .as_ref()
-            .is_some_and(|node| node.status().is_leader())
+        self.node.lock().as_ref().is_some_and(|node| node.status().is_leader())
     }
 }
 
@@ -124,10 +109,7 @@ fn run(
 ) -> Exit {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
-    let host = Host::Embedded {
-        node: node.clone(),
-        ready,
-    };
+    let host = Host::Embedded { node: node.clone(), ready };
     let exit = runtime.block_on(async {
         let serving = Box::pin(server::run_in(host, config));
         let exit = stop.run_until_cancelled(serving).await.unwrap_or(Ok(()));

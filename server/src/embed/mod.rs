@@ -150,20 +150,13 @@ impl Builder {
         let mut clients = clients.collect::<Result<Vec<_>, _>>()?;
         let peers = (0..self.members + self.replicas).map(|_| Port::reserve(Ipv4Addr::LOCALHOST.into(), 0));
         let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
-        clients
-            .iter_mut()
-            .chain(&mut peers)
-            .for_each(Port::open_to_member);
+        clients.iter_mut().chain(&mut peers).for_each(Port::open_to_member);
         let members = (0..self.members).map(|index| {
             let config = self.config(index, directory.path(), &clients[index], &peers)?;
             Ok(Member::new(config))
         });
-        let mut cluster = Cluster {
-            members: members.collect::<Result<_, Error>>()?,
-            clients,
-            peers,
-            directory,
-        };
+        let mut cluster =
+            Cluster { members: members.collect::<Result<_, Error>>()?, clients, peers, directory };
         cluster.restart()?;
         if self.members + self.replicas > 1 {
             cluster.await_agreement()?;
@@ -184,9 +177,7 @@ impl Builder {
             )));
         }
         if self.has_witness && self.members < 3 {
-            return Err(Error::Invalid(
-                "a cluster with a witness needs at least 3 members".to_owned(),
-            ));
+            return Err(Error::Invalid("a cluster with a witness needs at least 3 members".to_owned()));
         }
         for flag in self.flags.iter().filter(|flag| flag.starts_with('-')) {
             let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();
@@ -381,17 +372,10 @@ impl Cluster {
     /// The level cannot rise while a member is down, so a test that stopped one right after startup would
     /// otherwise, at random, be refused users and membership changes. A member is ready once it knows its own
     /// client URLs, so it could still list another member without any.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this blocks the caller's thread, not a member's runtime"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "this blocks the caller's thread, not a member's runtime")]
     fn await_agreement(&self) -> Result<(), Error> {
         for _ in 0..START_TIMEOUT.as_millis() / AGREEMENT_INTERVAL.as_millis() {
-            let lists: Vec<_> = self
-                .members
-                .iter()
-                .map(|member| Some(member.node()?.members()))
-                .collect();
+            let lists: Vec<_> = self.members.iter().map(|member| Some(member.node()?.members())).collect();
             let lists_agree = lists.iter().all(|list| *list == lists[0]);
             if lists_agree && self.members.iter().all(Member::has_all_features) {
                 return Ok(());

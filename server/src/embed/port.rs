@@ -33,10 +33,7 @@ impl Port {
             socket.set_reuse_address(true)?;
             socket.bind(&wanted.into())?;
             let address = socket.local_addr()?.as_socket();
-            Ok(Self {
-                address: address.ok_or(io::ErrorKind::AddrNotAvailable)?,
-                reservation: Some(socket),
-            })
+            Ok(Self { address: address.ok_or(io::ErrorKind::AddrNotAvailable)?, reservation: Some(socket) })
         };
         bind().map_err(Error::io(format!("bind {wanted}")))
     }

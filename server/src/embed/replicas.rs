@@ -12,19 +12,14 @@ impl Builder {
         self.replicas = replicas;
         let mut cluster = self.clone().start()?;
         for index in self.members..self.members + replicas {
-            let settings = self.config(
-                index,
-                cluster.directory(),
-                &cluster.clients[index],
-                &cluster.peers,
-            )?;
+            let settings =
+                self.config(index, cluster.directory(), &cluster.clients[index], &cluster.peers)?;
             let addition = MemberChange::AddLearner {
                 id: rand::random_range(1..=u64::MAX),
                 peer_urls: vec![cluster.peers[index].url()],
             };
-            let voter = cluster.members[0]
-                .node()
-                .ok_or_else(|| Error::Member("member-0 has stopped".into()))?;
+            let voter =
+                cluster.members[0].node().ok_or_else(|| Error::Member("member-0 has stopped".into()))?;
             let added = voter.change_members(addition).await;
             added.map_err(|error| Error::Member(format!("cannot add a replica: {error}")))?;
             cluster.members.push(Member::new(settings));

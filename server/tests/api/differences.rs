@@ -8,10 +8,7 @@ use crate::api::harness::target_binary;
 
 /// One answer that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    not(feature = "slow-tests"),
-    allow(dead_code, reason = "only slow suites use some variants")
-)]
+#[cfg_attr(not(feature = "slow-tests"), allow(dead_code, reason = "only slow suites use some variants"))]
 pub enum Difference {
     /// A simple token survives a restart, and a login writes nothing to the log. etcd replicates each token
     /// and keeps it in memory.
@@ -92,12 +89,7 @@ pub(crate) fn is_kelson() -> bool {
         if std::env::var_os("KELSON_API_ENDPOINTS").is_some() {
             return std::env::var("KELSON_API_TARGET").as_deref() != Ok("etcd");
         }
-        let output = Command::new(target_binary())
-            .arg("--version")
-            .output()
-            .expect("the target binary runs");
-        String::from_utf8_lossy(&output.stdout)
-            .to_lowercase()
-            .contains("kelson")
+        let output = Command::new(target_binary()).arg("--version").output().expect("the target binary runs");
+        String::from_utf8_lossy(&output.stdout).to_lowercase().contains("kelson")
     })
 }

@@ -30,10 +30,8 @@ async fn all_report(cluster: &Cluster, target_version: &str, storage_version: &s
 
 /// As in etcd, a new member serves before the cluster version is decided.
 async fn await_cluster_version(cluster: &Cluster, member: usize) {
-    soon("a cluster version", || async {
-        cluster.client(member).downgrade(Validate, "3.6").await.ok()
-    })
-    .await;
+    soon("a cluster version", || async { cluster.client(member).downgrade(Validate, "3.6").await.ok() })
+        .await;
 }
 
 #[tokio::test]
@@ -62,10 +60,7 @@ async fn only_the_previous_minor_version_is_a_target() {
             );
         }
     }
-    client
-        .downgrade(Cancel, "")
-        .await
-        .expect("cancelling no job succeeds");
+    client.downgrade(Cancel, "").await.expect("cancelling no job succeeds");
     all_report(&cluster, "", "3.7.0").await;
 }
 
@@ -76,14 +71,7 @@ async fn a_downgrade_is_enabled_and_cancelled_through_a_follower() {
     let client = cluster.client(follower);
     all_report(&cluster, "", "3.7.0").await;
     await_cluster_version(&cluster, follower).await;
-    assert_eq!(
-        client
-            .downgrade(Enable, "3.6")
-            .await
-            .expect("the job starts")
-            .version,
-        "3.7"
-    );
+    assert_eq!(client.downgrade(Enable, "3.6").await.expect("the job starts").version, "3.7");
     all_report(&cluster, "3.6.0", "3.6.0").await;
     // The cluster version is now 3.6, so 3.5 is the only target that passes the first check.
     assert_refused(
@@ -95,8 +83,5 @@ async fn a_downgrade_is_enabled_and_cancelled_through_a_follower() {
 
     client.downgrade(Cancel, "").await.expect("the job ends");
     all_report(&cluster, "", "3.7.0").await;
-    client
-        .downgrade(Validate, "3.6")
-        .await
-        .expect("another job may start");
+    client.downgrade(Validate, "3.6").await.expect("another job may start");
 }

@@ -16,33 +16,17 @@ use crate::api::harness::Cluster;
 const TTL: i64 = 600;
 
 async fn campaign(client: &Client, lease: i64, value: &str) -> Result<CampaignResponse, Status> {
-    let request = CampaignRequest {
-        name: bytes("name"),
-        lease,
-        value: bytes(value),
-    };
-    client
-        .election()
-        .campaign(request)
-        .await
-        .map(tonic::Response::into_inner)
+    let request = CampaignRequest { name: bytes("name"), lease, value: bytes(value) };
+    client.election().campaign(request).await.map(tonic::Response::into_inner)
 }
 
 async fn elected(client: &Client, lease: i64, value: &str) -> LeaderKey {
-    campaign(client, lease, value)
-        .await
-        .expect("nobody else runs")
-        .leader
-        .expect("a leader key")
+    campaign(client, lease, value).await.expect("nobody else runs").leader.expect("a leader key")
 }
 
 async fn leader(client: &Client) -> Result<LeaderResponse, Status> {
     let request = LeaderRequest { name: bytes("name") };
-    client
-        .election()
-        .leader(request)
-        .await
-        .map(tonic::Response::into_inner)
+    client.election().leader(request).await.map(tonic::Response::into_inner)
 }
 
 async fn leader_value(client: &Client) -> String {
@@ -51,19 +35,12 @@ async fn leader_value(client: &Client) -> String {
 }
 
 async fn proclaim(client: &Client, leader: LeaderKey, value: &str) -> Result<(), Status> {
-    let request = ProclaimRequest {
-        leader: Some(leader),
-        value: bytes(value),
-    };
+    let request = ProclaimRequest { leader: Some(leader), value: bytes(value) };
     client.election().proclaim(request).await.map(drop)
 }
 
 async fn resign(client: &Client, leader: LeaderKey) {
-    client
-        .election()
-        .resign(ResignRequest { leader: Some(leader) })
-        .await
-        .expect("resign succeeds");
+    client.election().resign(ResignRequest { leader: Some(leader) }).await.expect("resign succeeds");
 }
 
 #[tokio::test]
@@ -73,10 +50,7 @@ async fn the_winner_holds_a_key_of_name_and_lease() {
     let lease = client.grant(TTL).await;
     let reply = campaign(&client, lease, "v").await.expect("nobody else runs");
     let leader = reply.leader.expect("a leader key");
-    assert_eq!(
-        (text(&leader.name), text(&leader.key)),
-        ("name".into(), format!("name/{lease:x}"))
-    );
+    assert_eq!((text(&leader.name), text(&leader.key)), ("name".into(), format!("name/{lease:x}")));
     let pair = client.get(&text(&leader.key)).await.expect("the key exists");
     assert_eq!((leader.rev, leader.lease), (pair.create_revision, lease));
     assert_eq!((text(&pair.value), pair.lease), ("v".into(), lease));
@@ -89,14 +63,7 @@ async fn a_campaign_without_a_lease_gets_one() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let leader = elected(&client, 0, "v").await;
-    assert_eq!(
-        client
-            .time_to_live(leader.lease)
-            .await
-            .expect("the lease exists")
-            .granted_ttl,
-        60
-    );
+    assert_eq!(client.time_to_live(leader.lease).await.expect("the lease exists").granted_ttl, 60);
 }
 
 #[tokio::test]
@@ -116,25 +83,12 @@ async fn proclaim_needs_the_lead() {
     let client = cluster.client(0);
     let lease = client.grant(TTL).await;
     let leader = elected(&client, lease, "1").await;
-    proclaim(&client, leader.clone(), "2")
-        .await
-        .expect("the leader proclaims");
+    proclaim(&client, leader.clone(), "2").await.expect("the leader proclaims");
     assert_eq!(leader_value(&client).await, "2");
-    let stale = LeaderKey {
-        rev: leader.rev + 1,
-        ..leader.clone()
-    };
-    assert_refused(
-        proclaim(&client, stale, "3").await,
-        Code::Unknown,
-        "election: not leader",
-    );
+    let stale = LeaderKey { rev: leader.rev + 1, ..leader.clone() };
+    assert_refused(proclaim(&client, stale, "3").await, Code::Unknown, "election: not leader");
     resign(&client, leader.clone()).await;
-    assert_refused(
-        proclaim(&client, leader.clone(), "4").await,
-        Code::Unknown,
-        "election: not leader",
-    );
+    assert_refused(proclaim(&client, leader.clone(), "4").await, Code::Unknown, "election: not leader");
     // Resigning twice is no error.
     resign(&client, leader).await;
 }
@@ -142,11 +96,7 @@ async fn proclaim_needs_the_lead() {
 #[tokio::test]
 async fn without_a_candidate_there_is_no_leader() {
     let cluster = Cluster::single().await;
-    assert_refused(
-        leader(&cluster.client(0)).await,
-        Code::Unknown,
-        "election: no leader",
-    );
+    assert_refused(leader(&cluster.client(0)).await, Code::Unknown, "election: no leader");
 }
 
 #[tokio::test]
@@ -156,13 +106,7 @@ async fn a_missing_leader_key_is_refused() {
     let text = "\"leader\" field must be provided";
     let refused = client.election().resign(ResignRequest { leader: None }).await;
     assert_refused(refused, Code::Unknown, text);
-    let refused = client
-        .election()
-        .proclaim(ProclaimRequest {
-            leader: None,
-            value: bytes(""),
-        })
-        .await;
+    let refused = client.election().proclaim(ProclaimRequest { leader: None, value: bytes("") }).await;
     assert_refused(refused, Code::Unknown, text);
 }
 
@@ -182,11 +126,7 @@ async fn the_next_candidate_wins_when_the_leader_resigns() {
     }
     assert_eq!(leader_value(&client).await, "first");
     resign(&client, winner).await;
-    let successor = in_time("the election", waiting)
-        .await
-        .expect("the lead is free")
-        .leader
-        .expect("leader");
+    let successor = in_time("the election", waiting).await.expect("the lead is free").leader.expect("leader");
     assert_eq!(successor.lease, second);
     assert_eq!(leader_value(&client).await, "second");
 }
@@ -201,16 +141,11 @@ async fn observers_see_each_value_and_each_leader() {
     let (first, second) = (client.grant(TTL).await, client.grant(TTL).await);
     let winner = elected(&client, first, "1").await;
     let mut next = async || {
-        let reply = in_time("an observation", observed.next())
-            .await
-            .expect("no failure")
-            .expect("no end");
+        let reply = in_time("an observation", observed.next()).await.expect("no failure").expect("no end");
         text(&pair(&reply.kv).expect("a pair").value)
     };
     assert_eq!(next().await, "1");
-    proclaim(&client, winner.clone(), "2")
-        .await
-        .expect("the leader proclaims");
+    proclaim(&client, winner.clone(), "2").await.expect("the leader proclaims");
     assert_eq!(next().await, "2");
     resign(&client, winner).await;
     elected(&client, second, "3").await;

@@ -15,15 +15,7 @@ use crate::api::txn::{compare, txn};
 /// Puts until it works; returns the revision.
 async fn put_in_the_end(client: &Client, key: &str, value: &str) -> i64 {
     soon("a write", || async {
-        Some(
-            client
-                .put_request(put(key, value))
-                .await
-                .ok()?
-                .header
-                .expect("header")
-                .revision,
-        )
+        Some(client.put_request(put(key, value)).await.ok()?.header.expect("header").revision)
     })
     .await
 }
@@ -55,25 +47,13 @@ async fn a_leader_without_its_followers_answers_neither_writes_nor_reads_that_mu
         cluster.kill(follower);
     }
     let (write, read) = tokio::join!(client.put_request(put("k", "alone")), client.range(single("k")));
-    for refusal in [
-        write.expect_err("nobody else has it"),
-        read.expect_err("others may lead"),
-    ] {
-        assert!(
-            [Code::Unavailable, Code::DeadlineExceeded].contains(&refusal.code()),
-            "{refusal}"
-        );
+    for refusal in [write.expect_err("nobody else has it"), read.expect_err("others may lead")] {
+        assert!([Code::Unavailable, Code::DeadlineExceeded].contains(&refusal.code()), "{refusal}");
     }
-    let from_here = pb::RangeRequest {
-        serializable: true,
-        ..single("k")
-    };
+    let from_here = pb::RangeRequest { serializable: true, ..single("k") };
     let reply = client.range(from_here).await.expect("no quorum is needed");
     let pair = kv_pairs(&reply.kvs).pop().expect("the key exists");
-    assert_eq!(
-        (pair.value.as_ref(), pair.mod_revision),
-        (b"v".as_slice(), revision)
-    );
+    assert_eq!((pair.value.as_ref(), pair.mod_revision), (b"v".as_slice(), revision));
 }
 
 #[tokio::test]
@@ -101,15 +81,8 @@ async fn a_member_that_was_away_catches_up() {
 async fn all_members_killed_at_once_come_back_with_everything() {
     let mut cluster = Cluster::fresh(3, &[]).await;
     let lease = cluster.client(0).grant(600).await;
-    let attached = pb::PutRequest {
-        lease,
-        ..put("leased", "v")
-    };
-    cluster
-        .client(0)
-        .put_request(attached)
-        .await
-        .expect("put succeeds");
+    let attached = pb::PutRequest { lease, ..put("leased", "v") };
+    cluster.client(0).put_request(attached).await.expect("put succeeds");
     let revision = cluster.client(1).put("k", "v").await;
     for index in 0..3 {
         cluster.kill(index);
@@ -118,10 +91,7 @@ async fn all_members_killed_at_once_come_back_with_everything() {
     cluster.restart_all().await;
     for index in 0..3 {
         let client = cluster.client(index);
-        assert_eq!(
-            client.get("k").await.expect("the key exists").mod_revision,
-            revision
-        );
+        assert_eq!(client.get("k").await.expect("the key exists").mod_revision, revision);
         let reply = client.time_to_live(lease).await.expect("an answer");
         assert_eq!((reply.granted_ttl, reply.keys.len()), (600, 1));
     }
@@ -134,21 +104,12 @@ async fn a_lease_survives_the_loss_of_the_leader() {
     let client = cluster.client((victim + 1) % 3);
     const TTL: i64 = 5;
     let lease = client.grant(TTL).await;
-    client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put("k", "v")
-        })
-        .await
-        .expect("put succeeds");
+    client.put_request(pb::PutRequest { lease, ..put("k", "v") }).await.expect("put succeeds");
     cluster.kill(victim);
     let left = soon("an answer", || async { client.time_to_live(lease).await.ok() }).await;
     // The new leader starts with the whole life and an election timeout.
     assert!((TTL - 1..=TTL + 1).contains(&left.ttl), "{}", left.ttl);
-    soon("the expiry", || async {
-        client.get("k").await.is_none().then_some(())
-    })
-    .await;
+    soon("the expiry", || async { client.get("k").await.is_none().then_some(()) }).await;
 }
 
 #[tokio::test]
@@ -177,14 +138,7 @@ async fn counters_through_all_members_lose_no_step() {
         }
     });
     futures::future::join_all(counting).await;
-    let counter = cluster
-        .client(0)
-        .get("counter")
-        .await
-        .expect("the counter exists");
+    let counter = cluster.client(0).get("counter").await.expect("the counter exists");
     let steps = cluster.size() * COUNTERS_PER_MEMBER * STEPS;
-    assert_eq!(
-        (text(&counter.value), counter.version),
-        (steps.to_string(), steps as i64 + 1)
-    );
+    assert_eq!((text(&counter.value), counter.version), (steps.to_string(), steps as i64 + 1));
 }

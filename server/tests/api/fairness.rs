@@ -40,10 +40,7 @@ async fn a_bulk_loader_is_slowed_down_and_not_refused() {
     let cluster = Cluster::fresh(1, &[]).await;
     let (loader, value) = (cluster.client(0), Bytes::from(vec![7; 1_400_000]));
     let load = join_all((0..PUTS).map(|number| {
-        loader.put_request(pb::PutRequest {
-            value: value.clone(),
-            ..put(&format!("k/{number}"), "")
-        })
+        loader.put_request(pb::PutRequest { value: value.clone(), ..put(&format!("k/{number}"), "") })
     }));
     let mut largest_backlog = 0;
     let watching = async {
@@ -53,18 +50,9 @@ async fn a_bulk_loader_is_slowed_down_and_not_refused() {
         }
     };
     let results = tokio::select! { results = load => results, () = watching => unreachable!() };
-    assert_eq!(
-        results
-            .into_iter()
-            .find_map(Result::err)
-            .map(|status| status.to_string()),
-        None
-    );
+    assert_eq!(results.into_iter().find_map(Result::err).map(|status| status.to_string()), None);
     let each_counted_once = PUTS as u64 * 1_410_000;
-    assert!(
-        (1..each_counted_once).contains(&largest_backlog),
-        "{largest_backlog}"
-    );
+    assert!((1..each_counted_once).contains(&largest_backlog), "{largest_backlog}");
     assert_eq!(cluster[0].metric(BACKLOG).await, 0);
 }
 
@@ -86,10 +74,8 @@ async fn no_upload_is_left_unread_while_others_on_its_connection_are_incomplete(
         body.send_data(start, false).expect("the stream is open");
         uploads.push((response, body));
     }
-    soon("every upload is being read", || async {
-        cluster[0].metric(BACKLOG).await > UPLOADS * 1_000_000
-    })
-    .await;
+    soon("every upload is being read", || async { cluster[0].metric(BACKLOG).await > UPLOADS * 1_000_000 })
+        .await;
     for (response, mut body) in uploads.into_iter().rev() {
         let rest = Bytes::copy_from_slice(&message[1000..]);
         body.send_data(rest, true).expect("the stream is open");
@@ -109,10 +95,7 @@ async fn a_request_of_the_maximum_size_fits_the_initial_window_of_its_stream() {
         let (_response, mut body) = connection.begin("/etcdserverpb.KV/Put", "identity").await;
         body.reserve_capacity(2 * request_bytes);
         // Nothing is sent, so the member has no reason to widen the window.
-        soon("the member's settings", || async {
-            body.capacity() > request_bytes + 1024
-        })
-        .await;
+        soon("the member's settings", || async { body.capacity() > request_bytes + 1024 }).await;
     }
 }
 
@@ -131,10 +114,7 @@ async fn a_full_backlog_refuses_the_floods_writes_unwritten_and_keeps_a_light_on
         body.send_data(start.into(), false).expect("the stream is open");
         flood.push((response, body));
     }
-    soon("the refusals", || async {
-        cluster[0].metric(REFUSALS).await >= 9
-    })
-    .await;
+    soon("the refusals", || async { cluster[0].metric(REFUSALS).await >= 9 }).await;
     let light = cluster.client(0);
     light.put("light", &"v".repeat(40 << 20)).await;
     let mut refused = 0;
@@ -144,15 +124,10 @@ async fn a_full_backlog_refuses_the_floods_writes_unwritten_and_keeps_a_light_on
     }
     assert!(light.get("flood").await.is_none());
     let heaviest = clients(&cluster).await["heaviest"][0].take();
-    assert!(
-        refused >= 9 && heaviest["refusals"] == refused,
-        "{refused}: {heaviest}"
-    );
+    assert!(refused >= 9 && heaviest["refusals"] == refused, "{refused}: {heaviest}");
     assert!(heaviest["remote"] == "127.0.0.1");
-    let series = format!(
-        "kelson_client_refusals_total{{client=\"{}\",address=\"127.0.0.1\"}}",
-        heaviest["number"]
-    );
+    let series =
+        format!("kelson_client_refusals_total{{client=\"{}\",address=\"127.0.0.1\"}}", heaviest["number"]);
     assert_eq!(cluster[0].metric(&series).await, refused);
 }
 
@@ -183,10 +158,7 @@ async fn a_write_that_waits_in_vain_for_a_leader_is_refused_unwritten_with_no_le
     assert_refused(refused, Code::Unavailable, "etcdserver: no leader");
     drop(writes);
     cluster.spawn(others[0]);
-    soon("a quorum", || async {
-        client.put_request(put("after", "")).await.ok()
-    })
-    .await;
+    soon("a quorum", || async { client.put_request(put("after", "")).await.ok() }).await;
     assert!(client.get(&key).await.is_none());
 }
 
@@ -204,30 +176,20 @@ async fn lists_are_served_beside_one_hung_connection_and_beside_many() {
         let _unread = client.kv().range_stream(between("k/", "k0")).await;
         std::future::pending::<()>().await;
     };
-    let closed = async || {
-        cluster[0]
-            .metric("kelson_fairness_closed_connections_total")
-            .await
-    };
+    let closed = async || cluster[0].metric("kelson_fairness_closed_connections_total").await;
     let has_waiters = async || cluster[0].metric("kelson_response_memory_waiting_requests").await > 0;
 
     let one = cluster.client(0);
     let mut hung: JoinSet<()> = (0..40).map(|_| hang(one.clone())).collect();
     soon("lists that wait", has_waiters).await;
-    assert_eq!(
-        other.range(between("k/", "k0")).await.expect("a list").kvs.len(),
-        120
-    );
+    assert_eq!(other.range(between("k/", "k0")).await.expect("a list").kvs.len(), 120);
     assert_eq!(closed().await, 0);
 
     for _ in 0..25 {
         hung.spawn(hang(cluster.client(0)));
     }
     soon("a closed connection", || async { closed().await > 0 }).await;
-    assert_eq!(
-        other.range(between("k/", "k0")).await.expect("a list").kvs.len(),
-        120
-    );
+    assert_eq!(other.range(between("k/", "k0")).await.expect("a list").kvs.len(), 120);
     assert!(cluster.log(0).contains("closing a connection that does not read"));
 }
 
@@ -242,10 +204,7 @@ async fn a_client_that_writes_one_key_at_a_time_never_waits_and_the_flag_turns_f
             cluster.client(0).put("k", &"v".repeat(bytes)).await;
         }
         assert_eq!(cluster[0].metric("kelson_fairness_waits_total").await, 0);
-        assert_eq!(
-            clients(&cluster).await["heaviest"][0]["remote"].is_string(),
-            is_on
-        );
+        assert_eq!(clients(&cluster).await["heaviest"][0]["remote"].is_string(), is_on);
     }
 }
 
@@ -253,27 +212,16 @@ async fn a_client_that_writes_one_key_at_a_time_never_waits_and_the_flag_turns_f
 async fn a_long_transaction_is_refused_for_its_longest_list_and_served_if_its_nesting_keeps_the_limit() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let of = |count, op: pb::RequestOp| pb::TxnRequest {
-        success: vec![op; count],
-        ..Default::default()
-    };
+    let of = |count, op: pb::RequestOp| pb::TxnRequest { success: vec![op; count], ..Default::default() };
     let nested = |count, inner| of(count, request_op(Op::RequestTxn(inner)));
-    for refused in [
-        of(200_000, pb::RequestOp::default()),
-        nested(64, nested(65, of(0, Default::default()))),
-    ] {
+    for refused in [of(200_000, pb::RequestOp::default()), nested(64, nested(65, of(0, Default::default())))]
+    {
         let text = "etcdserver: too many operations in txn request";
         assert_refused(client.txn(refused).await, Code::InvalidArgument, text);
     }
     let many = client.txn(nested(20, nested(30, nested(30, of(0, Default::default())))));
     let many = tokio::time::timeout(Duration::from_secs(60), many).await;
-    assert_eq!(
-        many.expect("an answer")
-            .expect("within the limit")
-            .responses
-            .len(),
-        20
-    );
+    assert_eq!(many.expect("an answer").expect("within the limit").responses.len(), 20);
 }
 
 #[tokio::test]
@@ -301,20 +249,12 @@ async fn a_connection_that_reads_slowly_or_only_small_responses_stays_open_while
     let has_waiters = async || cluster[0].metric("kelson_response_memory_waiting_requests").await > 0;
     soon("lists that wait", has_waiters).await;
     for _ in 0..50 {
-        slow.stream
-            .read_exact(&mut [0; 40_000])
-            .await
-            .expect("the connection is open");
+        slow.stream.read_exact(&mut [0; 40_000]).await.expect("the connection is open");
         // A response in headers alone, which needs none of the connection's exhausted flow-control window.
         busy.range(pb::RangeRequest::default()).await.expect_err("no key");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert_eq!(
-        cluster[0]
-            .metric("kelson_fairness_closed_connections_total")
-            .await,
-        0
-    );
+    assert_eq!(cluster[0].metric("kelson_fairness_closed_connections_total").await, 0);
 }
 
 #[tokio::test]
@@ -328,11 +268,7 @@ async fn the_cost_of_a_large_delete_is_capped_so_that_it_gets_its_turn() {
         let puts = (0..4000).map(|number| Op::RequestPut(put(&format!("k/{batch}/{number}"), "")));
         client.run(puts.collect()).await.expect("a transaction");
     }
-    let compare = pb::Compare {
-        key: "k/".into(),
-        range_end: "k0".into(),
-        ..Default::default()
-    };
+    let compare = pb::Compare { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
     let scan = pb::TxnRequest {
         compare: vec![compare; 100],
         failure: vec![request_op(Op::RequestDeleteRange(delete_between("k/", "k0")))],
@@ -350,10 +286,7 @@ async fn incomplete_requests_of_the_gateway_and_of_streams_are_bounded_too() {
     if !Difference::Fairness.applies() {
         return;
     }
-    let (cluster, mut open) = (
-        Cluster::fresh(1, &["--max-request-bytes=134217728"]).await,
-        Vec::new(),
-    );
+    let (cluster, mut open) = (Cluster::fresh(1, &["--max-request-bytes=134217728"]).await, Vec::new());
     let head =
         "POST /etcdserverpb.Watch/Watch HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/grpc\r\n";
     // The prefix announces a message of 120 MiB.
@@ -362,16 +295,10 @@ async fn incomplete_requests_of_the_gateway_and_of_streams_are_bounded_too() {
         open.push(Connection::open(&cluster).await);
         open.last_mut().expect("just added").write(&part).await;
     }
-    soon("a refusal of a stream", async || {
-        cluster[0].metric(REFUSALS).await == 1
-    })
-    .await;
+    soon("a refusal of a stream", async || cluster[0].metric(REFUSALS).await == 1).await;
     let head = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: 90000000\r\n\r\n";
     let part = format!("{head}{{\"value\":\"{}", "A".repeat(65 << 20));
     let mut gateway = Connection::open(&cluster).await;
     gateway.write(&part).await;
-    soon("a refusal that the gateway causes", async || {
-        cluster[0].metric(REFUSALS).await > 1
-    })
-    .await;
+    soon("a refusal that the gateway causes", async || cluster[0].metric(REFUSALS).await > 1).await;
 }

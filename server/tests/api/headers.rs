@@ -14,38 +14,13 @@ use crate::api::harness::Cluster;
 async fn headers_of(client: &Client) -> Vec<(&'static str, Option<pb::ResponseHeader>)> {
     let lease = client.grant_request(600, 0).await.expect("grant succeeds");
     let time_to_live = client.time_to_live(lease.id).await.expect("the lease exists");
-    let leases = client
-        .lease()
-        .lease_leases(pb::LeaseLeasesRequest {})
-        .await
-        .expect("leases are listed");
-    let alarms = client
-        .maintenance()
-        .alarm(pb::AlarmRequest::default())
-        .await
-        .expect("alarms are listed");
-    let hash = client
-        .maintenance()
-        .hash(pb::HashRequest {})
-        .await
-        .expect("hash succeeds");
-    let lock = LockRequest {
-        name: bytes("l"),
-        lease: lease.id,
-    };
-    let locked = client
-        .lock()
-        .lock(lock)
-        .await
-        .expect("the lock is free")
-        .into_inner();
+    let leases = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases are listed");
+    let alarms = client.maintenance().alarm(pb::AlarmRequest::default()).await.expect("alarms are listed");
+    let hash = client.maintenance().hash(pb::HashRequest {}).await.expect("hash succeeds");
+    let lock = LockRequest { name: bytes("l"), lease: lease.id };
+    let locked = client.lock().lock(lock).await.expect("the lock is free").into_inner();
     let unlock = UnlockRequest { key: locked.key };
-    let unlocked = client
-        .lock()
-        .unlock(unlock)
-        .await
-        .expect("unlock succeeds")
-        .into_inner();
+    let unlocked = client.lock().unlock(unlock).await.expect("unlock succeeds").into_inner();
     vec![
         ("grant", lease.header),
         ("time to live", time_to_live.header),
@@ -55,33 +30,13 @@ async fn headers_of(client: &Client) -> Vec<(&'static str, Option<pb::ResponseHe
         ("hash kv", client.hash_kv(0).await.expect("hash succeeds").header),
         ("status", client.status().await.expect("status succeeds").header),
         ("member list", client.member_list().await.header),
-        (
-            "range",
-            client.range(single("k")).await.expect("range succeeds").header,
-        ),
-        (
-            "put",
-            client
-                .put_request(put("k", ""))
-                .await
-                .expect("put succeeds")
-                .header,
-        ),
-        (
-            "delete",
-            client
-                .delete_request(delete("k"))
-                .await
-                .expect("delete succeeds")
-                .header,
-        ),
+        ("range", client.range(single("k")).await.expect("range succeeds").header),
+        ("put", client.put_request(put("k", "")).await.expect("put succeeds").header),
+        ("delete", client.delete_request(delete("k")).await.expect("delete succeeds").header),
         ("txn", client.run(vec![]).await.expect("txn succeeds").header),
         ("lock", locked.header),
         ("unlock", unlocked.header),
-        (
-            "revoke",
-            client.revoke(lease.id).await.expect("revoke succeeds").header,
-        ),
+        ("revoke", client.revoke(lease.id).await.expect("revoke succeeds").header),
     ]
 }
 
@@ -98,11 +53,7 @@ async fn every_reply_names_the_cluster_and_the_member_that_answered() {
         clusters.push(own.cluster_id);
         for (name, header) in headers_of(&client).await {
             let header = header.unwrap_or_else(|| panic!("{name} has no header"));
-            assert_eq!(
-                (header.cluster_id, header.member_id),
-                (own.cluster_id, own.member_id),
-                "{name}"
-            );
+            assert_eq!((header.cluster_id, header.member_id), (own.cluster_id, own.member_id), "{name}");
             assert_eq!(header.raft_term, status.raft_term, "{name}");
         }
     }
@@ -118,21 +69,10 @@ async fn revisions_in_headers_are_those_of_the_store() {
     let client = cluster.client(0);
     let before = client.put("k", "v").await;
     let lease = client.grant_request(600, 0).await.expect("grant succeeds");
-    let attached = pb::PutRequest {
-        lease: lease.id,
-        ..put("l", "")
-    };
+    let attached = pb::PutRequest { lease: lease.id, ..put("l", "") };
     let attached = client.put_request(attached).await.expect("put succeeds");
-    let leases = client
-        .lease()
-        .lease_leases(pb::LeaseLeasesRequest {})
-        .await
-        .expect("leases are listed");
-    let alarms = client
-        .maintenance()
-        .alarm(pb::AlarmRequest::default())
-        .await
-        .expect("alarms are listed");
+    let leases = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases are listed");
+    let alarms = client.maintenance().alarm(pb::AlarmRequest::default()).await.expect("alarms are listed");
     let revoked = client.revoke(lease.id).await;
     let cases = [
         ("grant", lease.header, before),
@@ -140,35 +80,11 @@ async fn revisions_in_headers_are_those_of_the_store() {
         ("leases", leases.into_inner().header, before + 1),
         ("alarm", alarms.into_inner().header, before + 1),
         ("revoke", revoked.expect("revoke succeeds").header, before + 2),
-        (
-            "range",
-            client.range(single("k")).await.expect("range succeeds").header,
-            before + 2,
-        ),
-        (
-            "status",
-            client.status().await.expect("status succeeds").header,
-            before + 2,
-        ),
-        (
-            "hash kv",
-            client.hash_kv(0).await.expect("hash succeeds").header,
-            before + 2,
-        ),
-        (
-            "compact",
-            client.compact(before).await.expect("compaction succeeds").header,
-            before + 2,
-        ),
-        (
-            "delete",
-            client
-                .delete_request(delete("k"))
-                .await
-                .expect("delete succeeds")
-                .header,
-            before + 3,
-        ),
+        ("range", client.range(single("k")).await.expect("range succeeds").header, before + 2),
+        ("status", client.status().await.expect("status succeeds").header, before + 2),
+        ("hash kv", client.hash_kv(0).await.expect("hash succeeds").header, before + 2),
+        ("compact", client.compact(before).await.expect("compaction succeeds").header, before + 2),
+        ("delete", client.delete_request(delete("k")).await.expect("delete succeeds").header, before + 3),
         ("member list", client.member_list().await.header, 0),
     ];
     for (name, header, revision) in cases {
@@ -180,12 +96,7 @@ async fn revisions_in_headers_are_those_of_the_store() {
 async fn watch_replies_name_the_member_too() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let own = client
-        .status()
-        .await
-        .expect("status succeeds")
-        .header
-        .expect("header");
+    let own = client.status().await.expect("status succeeds").header.expect("header");
     let mut watching = client.watch();
     let created = watching.create(on_key("k")).await.header.expect("header");
     client.put("k", "v").await;
@@ -193,10 +104,7 @@ async fn watch_replies_name_the_member_too() {
     watching.ask_progress().await;
     let progress = watching.next().await.header.expect("header");
     for header in [created, event, progress] {
-        assert_eq!(
-            (header.cluster_id, header.member_id),
-            (own.cluster_id, own.member_id)
-        );
+        assert_eq!((header.cluster_id, header.member_id), (own.cluster_id, own.member_id));
         assert_eq!(header.raft_term, own.raft_term);
     }
 }
@@ -205,46 +113,24 @@ async fn watch_replies_name_the_member_too() {
 async fn a_call_that_needs_a_leader_is_refused_at_once_without_one() {
     let mut cluster = Cluster::fresh(3, &[]).await;
     let client = cluster.client(2);
-    let request = || pb::RangeRequest {
-        serializable: true,
-        ..single("k")
-    };
-    let ask = async |value| {
-        client
-            .kv()
-            .range(with_metadata(request(), Some(("hasleader", value))))
-            .await
-    };
+    let request = || pb::RangeRequest { serializable: true, ..single("k") };
+    let ask = async |value| client.kv().range(with_metadata(request(), Some(("hasleader", value)))).await;
     ask("true").await.expect("there is a leader");
     cluster.kill(0);
     cluster.kill(1);
     let status = soon("the loss of the leader", || async { ask("true").await.err() }).await;
-    assert_eq!(
-        (status.code(), status.message()),
-        (Code::Unavailable, "etcdserver: no leader")
-    );
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
     ask("false").await.expect("a serializable read needs no leader");
     let status = cluster.client(2).status().await.expect("status needs no leader");
-    assert_eq!(
-        (status.leader, status.errors),
-        (0, vec!["etcdserver: no leader".to_owned()])
-    );
+    assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
 }
 
 #[tokio::test]
 async fn unknown_metadata_is_ignored() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    for metadata in [
-        ("client-api-version", "3.7"),
-        ("client-api-version", "nonsense"),
-        ("x-other", "1"),
-    ] {
-        client
-            .kv()
-            .range(with_metadata(single("k"), Some(metadata)))
-            .await
-            .expect("range succeeds");
+    for metadata in [("client-api-version", "3.7"), ("client-api-version", "nonsense"), ("x-other", "1")] {
+        client.kv().range(with_metadata(single("k"), Some(metadata))).await.expect("range succeeds");
     }
 }
 
@@ -256,9 +142,7 @@ async fn unknown_methods_are_unimplemented() {
         grpc.ready().await.expect("the server accepts connections");
         let codec = ProstCodec::<pb::RangeRequest, pb::RangeResponse>::default();
         let path = path.parse().expect("a valid path");
-        let call = grpc
-            .unary(tonic::Request::new(pb::RangeRequest::default()), path, codec)
-            .await;
+        let call = grpc.unary(tonic::Request::new(pb::RangeRequest::default()), path, codec).await;
         let status = call.expect_err("no such method");
         assert_eq!(status.code(), Code::Unimplemented, "{}", status.message());
     }

@@ -23,23 +23,14 @@ async fn health_is_true_in_words() {
     let cluster = Cluster::single().await;
     for path in ["/health", "/health?serializable=true"] {
         let (code, body) = get(cluster.endpoint(0), path).await;
-        assert_eq!(
-            (code, body.trim()),
-            (200, "{\"health\":\"true\",\"reason\":\"\"}"),
-            "{path}"
-        );
+        assert_eq!((code, body.trim()), (200, "{\"health\":\"true\",\"reason\":\"\"}"), "{path}");
     }
 }
 
 #[tokio::test]
 async fn probes_answer_ok() {
     let cluster = Cluster::single().await;
-    for path in [
-        "/livez",
-        "/readyz",
-        "/livez/serializable_read",
-        "/readyz/linearizable_read",
-    ] {
+    for path in ["/livez", "/readyz", "/livez/serializable_read", "/readyz/linearizable_read"] {
         let (code, body) = get(cluster.endpoint(0), path).await;
         assert_eq!((code, body.trim()), (200, "ok"), "{path}");
     }
@@ -72,14 +63,10 @@ async fn garbage_does_not_harm_the_others() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     client.put("k", "v").await;
-    for garbage in [
-        &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..],
-        b"\0\0\0\0\0\0\0\0",
-        b"NONSENSE\r\n\r\n",
-    ] {
-        let mut stream = TcpStream::connect(cluster.endpoint(0))
-            .await
-            .expect("the port is open");
+    for garbage in
+        [&b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..], b"\0\0\0\0\0\0\0\0", b"NONSENSE\r\n\r\n"]
+    {
+        let mut stream = TcpStream::connect(cluster.endpoint(0)).await.expect("the port is open");
         stream.write_all(garbage).await.expect("the connection is open");
         drop(stream);
         assert!(client.get("k").await.is_some());
@@ -113,20 +100,14 @@ async fn a_url_as_authority_is_let_in() {
     request.extend([0, 0, u8::try_from(block.len()).expect("short"), 1, 4, 0, 0, 0, 1]);
     request.extend(block);
     request.extend(DATA);
-    let mut stream = TcpStream::connect(cluster.endpoint(0))
-        .await
-        .expect("the port is open");
+    let mut stream = TcpStream::connect(cluster.endpoint(0)).await.expect("the port is open");
     stream.write_all(&request).await.expect("the connection is open");
     loop {
         let mut header = [0; 9];
-        in_time("a frame", stream.read_exact(&mut header))
-            .await
-            .expect("the connection is open");
+        in_time("a frame", stream.read_exact(&mut header)).await.expect("the connection is open");
         let [high, middle, low, kind, ..] = header;
         let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
-        in_time("its payload", stream.read_exact(&mut payload))
-            .await
-            .expect("the connection is open");
+        in_time("its payload", stream.read_exact(&mut payload)).await.expect("the connection is open");
         match kind {
             // The reply's headers, of which the first is an entry of the static table.
             1 => {

@@ -45,20 +45,13 @@ fn range_call(stream: u32, block: &[u8]) -> Vec<u8> {
 async fn expect_message(connection: &mut (impl AsyncReadExt + Unpin), id: u32, what: &str) {
     loop {
         let mut header = [0; 9];
-        in_time("a frame", connection.read_exact(&mut header))
-            .await
-            .expect(what);
+        in_time("a frame", connection.read_exact(&mut header)).await.expect(what);
         let [high, middle, low, kind, flags, stream @ ..] = header;
         let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
-        in_time("its payload", connection.read_exact(&mut payload))
-            .await
-            .expect(what);
+        in_time("its payload", connection.read_exact(&mut payload)).await.expect(what);
         assert_ne!(kind, raw::GOAWAY, "{what}: {}", payload.escape_ascii());
         if u32::from_be_bytes(stream) == id {
-            assert!(
-                kind != raw::RST_STREAM && flags & raw::END_STREAM == 0,
-                "{what}: the call failed"
-            );
+            assert!(kind != raw::RST_STREAM && flags & raw::END_STREAM == 0, "{what}: the call failed");
             if kind == raw::DATA {
                 return;
             }
@@ -69,14 +62,9 @@ async fn expect_message(connection: &mut (impl AsyncReadExt + Unpin), id: u32, w
 #[tokio::test]
 async fn any_authority_is_accepted_and_can_be_referred_to_later() {
     let cluster = Cluster::single().await;
-    let mut connection = TcpStream::connect(cluster.endpoint(0))
-        .await
-        .expect("the port is open");
+    let mut connection = TcpStream::connect(cluster.endpoint(0)).await.expect("the port is open");
     connection.set_nodelay(true).expect("a TCP socket");
-    connection
-        .write_all(&opening())
-        .await
-        .expect("the connection is open");
+    connection.write_all(&opening()).await.expect("the connection is open");
     let plain = [
         "localhost:2379",
         "run%2Fetcd.sock",
@@ -89,10 +77,8 @@ async fn any_authority_is_accepted_and_can_be_referred_to_later() {
     ];
     let mut fields: Vec<(&str, Vec<u8>)> = Vec::new();
     // Enough to evict the first ones from the table, with the name as an index and as a literal.
-    for (authority, name) in plain
-        .repeat(3)
-        .into_iter()
-        .zip([&b"\x41"[..], b"\x40\x0a:authority", b"\x41"].repeat(8))
+    for (authority, name) in
+        plain.repeat(3).into_iter().zip([&b"\x41"[..], b"\x40\x0a:authority", b"\x41"].repeat(8))
     {
         let mut field = Vec::new();
         literal(&mut field, name, authority);
@@ -109,10 +95,7 @@ async fn any_authority_is_accepted_and_can_be_referred_to_later() {
         literal(&mut block, b"\x40\x02te", "trailers");
         let indexed = [0x83, 0x86, 0x80 | 65, 0x80 | 64, 0x80 | 63, 0x80 | 62];
         for (id, block) in [(id, &block[..]), (id + 2, &indexed)] {
-            connection
-                .write_all(&range_call(id, block))
-                .await
-                .expect("the connection is open");
+            connection.write_all(&range_call(id, block)).await.expect("the connection is open");
             expect_message(&mut connection, id, authority).await;
         }
     }
@@ -136,14 +119,10 @@ async fn calls_that_are_cancelled_together_leave_the_connection_open() {
     }
     let last = 2 * CALLS + 3;
     burst.extend(range_call(last, &indexed));
-    let mut connection = TcpStream::connect(cluster.endpoint(0))
-        .await
-        .expect("the port is open");
+    let mut connection = TcpStream::connect(cluster.endpoint(0)).await.expect("the port is open");
     let (mut reader, mut writer) = connection.split();
-    let (written, ()) = tokio::join!(
-        writer.write_all(&burst),
-        expect_message(&mut reader, last, "the call after the burst")
-    );
+    let (written, ()) =
+        tokio::join!(writer.write_all(&burst), expect_message(&mut reader, last, "the call after the burst"));
     written.expect("the connection is open");
 }
 
@@ -155,9 +134,7 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(cluster: &Cluster) -> Self {
-        let stream = TcpStream::connect(cluster.endpoint(0))
-            .await
-            .expect("the port is open");
+        let stream = TcpStream::connect(cluster.endpoint(0)).await.expect("the port is open");
         stream.set_nodelay(true).expect("a TCP socket");
         let handshake = h2::client::Builder::new()
             .data_frame_budget(usize::MAX)
@@ -167,10 +144,7 @@ impl Connection {
         let (requests, connection) = handshake.await.expect("an HTTP/2 server");
         let mut driver = JoinSet::new();
         driver.spawn(connection);
-        Self {
-            requests,
-            _driver: driver,
-        }
+        Self { requests, _driver: driver }
     }
 
     pub async fn begin(&self, path: &str, encoding: &str) -> (ResponseFuture, SendStream<Bytes>) {
@@ -186,12 +160,7 @@ impl Connection {
         let request = http::Request::post(format!("http://localhost{path}"))
             .header("content-type", "application/grpc")
             .header(name, value);
-        let mut requests = self
-            .requests
-            .clone()
-            .ready()
-            .await
-            .expect("the connection is open");
+        let mut requests = self.requests.clone().ready().await.expect("the connection is open");
         requests
             .send_request(request.body(()).expect("valid headers"), false)
             .expect("the connection is open")
@@ -207,30 +176,17 @@ impl Connection {
 
 /// Returns the body of a response, and its status as `code message`.
 pub async fn finish(response: ResponseFuture) -> (Vec<u8>, String) {
-    let (head, mut body) = in_time("the response", response)
-        .await
-        .expect("a response")
-        .into_parts();
+    let (head, mut body) = in_time("the response", response).await.expect("a response").into_parts();
     let (mut data, mut status) = (Vec::new(), head.headers);
     if !status.contains_key("grpc-status") {
         while let Some(chunk) = in_time("more of the response", body.data()).await {
             let chunk = chunk.expect("the connection is open");
-            body.flow_control()
-                .release_capacity(chunk.len())
-                .expect("it was received");
+            body.flow_control().release_capacity(chunk.len()).expect("it was received");
             data.extend(chunk);
         }
-        status = body
-            .trailers()
-            .await
-            .expect("the connection is open")
-            .expect("trailers");
+        status = body.trailers().await.expect("the connection is open").expect("trailers");
     }
-    let text = |name| {
-        status
-            .get(name)
-            .map_or("", |value| value.to_str().expect("ASCII"))
-    };
+    let text = |name| status.get(name).map_or("", |value| value.to_str().expect("ASCII"));
     (data, format!("{} {}", text("grpc-status"), text("grpc-message")))
 }
 
@@ -258,9 +214,7 @@ async fn a_short_response_passes_the_long_ones_of_its_connection() {
                         return Poll::Ready(None);
                     };
                     let bytes = chunk.expect("the connection is open").len();
-                    body.flow_control()
-                        .release_capacity(bytes)
-                        .expect("it was received");
+                    body.flow_control().release_capacity(bytes).expect("it was received");
                     Poll::Ready(Some((is_long, bytes)))
                 })
             });
@@ -288,25 +242,17 @@ async fn a_burst_of_keepalives_on_one_stream_is_answered() {
     let cluster = Cluster::single().await;
     let id = cluster.client(0).grant(600).await;
     let connection = Connection::open(&cluster).await;
-    let (response, mut body) = connection
-        .begin("/etcdserverpb.Lease/LeaseKeepAlive", "identity")
-        .await;
+    let (response, mut body) = connection.begin("/etcdserverpb.Lease/LeaseKeepAlive", "identity").await;
     let request = Bytes::from(framed(0, &pb::LeaseKeepAliveRequest { id }.encode_to_vec()));
     for sent in 1..=KEEPALIVES {
-        body.send_data(request.clone(), sent == KEEPALIVES)
-            .expect("the stream is open");
+        body.send_data(request.clone(), sent == KEEPALIVES).expect("the stream is open");
     }
     let (data, status) = finish(response).await;
     assert_eq!(status, "0 ");
     let (mut rest, mut count) = (&data[..], 0);
     while let Some(([0, 0, 0, 0, length], messages)) = rest.split_first_chunk() {
         let (message, after) = messages.split_at(usize::from(*length));
-        assert_eq!(
-            pb::LeaseKeepAliveResponse::decode(message)
-                .expect("a response")
-                .ttl,
-            600
-        );
+        assert_eq!(pb::LeaseKeepAliveResponse::decode(message).expect("a response").ttl, 600);
         (rest, count) = (after, count + 1);
     }
     assert_eq!(count, KEEPALIVES);
@@ -330,51 +276,18 @@ async fn gzip_is_accepted_and_the_size_limit_applies_after_it() {
         ("gzip", 0, &request[..], "0 "),
         ("gzip", 1, &compressed, "0 "),
         ("gzip", 1, &two_members, "0 "),
-        (
-            "gzip",
-            1,
-            &bomb,
-            "8 grpc: received message after decompression larger than max 2097152",
-        ),
-        (
-            "gzip",
-            1,
-            &compressed[..100],
-            "13 grpc: failed to read decompressed data: unexpected EOF",
-        ),
-        (
-            "gzip",
-            1,
-            &request[..100],
-            "13 grpc: failed to decompress the message: gzip: invalid header",
-        ),
-        (
-            "gzip",
-            2,
-            &compressed,
-            "13 grpc: received unexpected payload format 2",
-        ),
-        (
-            "identity",
-            1,
-            &compressed,
-            "13 grpc: compressed flag set with identity or empty encoding",
-        ),
-        (
-            "br",
-            1,
-            &compressed,
-            "12 grpc: Decompressor is not installed for grpc-encoding \"br\"",
-        ),
+        ("gzip", 1, &bomb, "8 grpc: received message after decompression larger than max 2097152"),
+        ("gzip", 1, &compressed[..100], "13 grpc: failed to read decompressed data: unexpected EOF"),
+        ("gzip", 1, &request[..100], "13 grpc: failed to decompress the message: gzip: invalid header"),
+        ("gzip", 2, &compressed, "13 grpc: received unexpected payload format 2"),
+        ("identity", 1, &compressed, "13 grpc: compressed flag set with identity or empty encoding"),
+        ("br", 1, &compressed, "12 grpc: Decompressor is not installed for grpc-encoding \"br\""),
     ] {
         assert_eq!(connection.put(encoding, framed(format, message)).await, status);
     }
-    let (response, mut body) = connection
-        .begin("/etcdserverpb.Lease/LeaseKeepAlive", "gzip")
-        .await;
+    let (response, mut body) = connection.begin("/etcdserverpb.Lease/LeaseKeepAlive", "gzip").await;
     let keepalive = framed(1, &gzip(&pb::LeaseKeepAliveRequest { id: 7 }.encode_to_vec()));
-    body.send_data(keepalive.repeat(2).into(), true)
-        .expect("the stream is open");
+    body.send_data(keepalive.repeat(2).into(), true).expect("the stream is open");
     let (data, status) = finish(response).await;
     // The responses are equal. etcd compresses them, and Kelson does not.
     let (prefix, message) = data[data.len() / 2..].split_at(5);
@@ -397,9 +310,8 @@ async fn put_whose_deadline_has_passed_has_no_effect() {
     for (timeout, status) in [("0m", expired), ("00n", expired), ("060S", "0 "), ("10M", "0 ")] {
         let message = put(timeout, "v").encode_to_vec();
         let framed = [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat();
-        let (response, mut body) = connection
-            .begin_with_header("/etcdserverpb.KV/Put", "grpc-timeout", timeout)
-            .await;
+        let (response, mut body) =
+            connection.begin_with_header("/etcdserverpb.KV/Put", "grpc-timeout", timeout).await;
         body.send_data(framed.into(), true).expect("the stream is open");
         assert_eq!(finish(response).await.1, status, "{timeout}");
         assert_eq!(cluster.client(0).get(timeout).await.is_none(), status == expired);

@@ -72,35 +72,15 @@ async fn empty_value_is_a_value() {
 async fn keys_and_values_are_any_bytes() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    for key in [
-        &b"\0"[..],
-        b"\0\0",
-        b"\xff",
-        b"\xff\xff\xfe",
-        b"a\0b",
-        b"\xc3\x28",
-    ] {
-        let request = pb::PutRequest {
-            key: key.to_vec().into(),
-            value: key.to_vec().into(),
-            ..Default::default()
-        };
+    for key in [&b"\0"[..], b"\0\0", b"\xff", b"\xff\xff\xfe", b"a\0b", b"\xc3\x28"] {
+        let request =
+            pb::PutRequest { key: key.to_vec().into(), value: key.to_vec().into(), ..Default::default() };
         client.put_request(request).await.expect("put succeeds");
     }
     let reply = client.range(everything()).await.expect("range succeeds");
     let pairs = kv_pairs(&reply.kvs);
     let stored: Vec<&[u8]> = pairs.iter().map(|pair| &pair.key[..]).collect();
-    assert_eq!(
-        stored,
-        [
-            &b"\0"[..],
-            b"\0\0",
-            b"a\0b",
-            b"\xc3\x28",
-            b"\xff",
-            b"\xff\xff\xfe"
-        ]
-    );
+    assert_eq!(stored, [&b"\0"[..], b"\0\0", b"a\0b", b"\xc3\x28", b"\xff", b"\xff\xff\xfe"]);
     assert!(pairs.iter().all(|pair| pair.key == pair.value));
 }
 
@@ -122,18 +102,9 @@ async fn value_just_under_the_request_limit_is_stored_and_one_above_is_refused()
     let before = client.revision().await;
     let refused = client.put_request(put("k", &"v".repeat(limit))).await;
     assert_refused(refused, Code::InvalidArgument, "etcdserver: request is too large");
-    let refused = client
-        .put_request(put("k", &"v".repeat(3 << 20)))
-        .await
-        .expect_err("above the gRPC limit");
+    let refused = client.put_request(put("k", &"v".repeat(3 << 20))).await.expect_err("above the gRPC limit");
     assert_eq!(refused.code(), Code::ResourceExhausted);
-    assert!(
-        refused
-            .message()
-            .starts_with("grpc: received message larger than max"),
-        "{}",
-        refused.message()
-    );
+    assert!(refused.message().starts_with("grpc: received message larger than max"), "{}", refused.message());
     assert_eq!(client.revision().await, before);
 }
 
@@ -141,26 +112,16 @@ async fn value_just_under_the_request_limit_is_stored_and_one_above_is_refused()
 async fn put_returns_the_previous_pair_only_when_asked_and_there_is_one() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let asking = |value| pb::PutRequest {
-        prev_kv: true,
-        ..put("k", value)
-    };
+    let asking = |value| pb::PutRequest { prev_kv: true, ..put("k", value) };
     let reply = client.put_request(asking("1")).await.expect("put succeeds");
     assert_eq!(pair(&reply.prev_kv), None);
     let first = reply.header.expect("header").revision;
     let reply = client.put_request(asking("2")).await.expect("put succeeds");
     let previous = pair(&reply.prev_kv).expect("there was a pair");
-    assert_eq!(
-        (text(&previous.value), previous.mod_revision, previous.version),
-        ("1".into(), first, 1)
-    );
+    assert_eq!((text(&previous.value), previous.mod_revision, previous.version), ("1".into(), first, 1));
     let reply = client.put_request(put("k", "3")).await.expect("put succeeds");
     assert!(reply.prev_kv.is_empty());
-    let touch = pb::PutRequest {
-        ignore_value: true,
-        ignore_lease: true,
-        ..put("k", "")
-    };
+    let touch = pb::PutRequest { ignore_value: true, ignore_lease: true, ..put("k", "") };
     let reply = client.put_request(touch).await.expect("put succeeds");
     assert!(reply.prev_kv.is_empty());
 }
@@ -170,23 +131,11 @@ async fn ignore_value_rewrites_the_value_and_takes_the_lease_of_the_request() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let lease = client.grant(600).await;
-    client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put("k", "v")
-        })
-        .await
-        .expect("put succeeds");
-    let keep_value = pb::PutRequest {
-        ignore_value: true,
-        ..put("k", "")
-    };
+    client.put_request(pb::PutRequest { lease, ..put("k", "v") }).await.expect("put succeeds");
+    let keep_value = pb::PutRequest { ignore_value: true, ..put("k", "") };
     client.put_request(keep_value).await.expect("put succeeds");
     let stored = client.get("k").await.expect("the key exists");
-    assert_eq!(
-        (text(&stored.value), stored.version, stored.lease),
-        ("v".into(), 2, 0)
-    );
+    assert_eq!((text(&stored.value), stored.version, stored.lease), ("v".into(), 2, 0));
 }
 
 #[tokio::test]
@@ -194,30 +143,14 @@ async fn ignore_lease_keeps_the_lease_and_a_plain_put_detaches_it() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let lease = client.grant(600).await;
-    client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put("k", "1")
-        })
-        .await
-        .expect("put succeeds");
-    let keep_lease = pb::PutRequest {
-        ignore_lease: true,
-        ..put("k", "2")
-    };
+    client.put_request(pb::PutRequest { lease, ..put("k", "1") }).await.expect("put succeeds");
+    let keep_lease = pb::PutRequest { ignore_lease: true, ..put("k", "2") };
     client.put_request(keep_lease).await.expect("put succeeds");
     let stored = client.get("k").await.expect("the key exists");
     assert_eq!((text(&stored.value), stored.lease), ("2".into(), lease));
     client.put("k", "3").await;
     assert_eq!(client.get("k").await.expect("the key exists").lease, 0);
-    assert!(
-        client
-            .time_to_live(lease)
-            .await
-            .expect("the lease exists")
-            .keys
-            .is_empty()
-    );
+    assert!(client.time_to_live(lease).await.expect("the lease exists").keys.is_empty());
 }
 
 #[tokio::test]
@@ -225,24 +158,11 @@ async fn ignoring_both_is_a_touch() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let lease = client.grant(600).await;
-    client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put("k", "v")
-        })
-        .await
-        .expect("put succeeds");
-    let touch = pb::PutRequest {
-        ignore_value: true,
-        ignore_lease: true,
-        ..put("k", "")
-    };
+    client.put_request(pb::PutRequest { lease, ..put("k", "v") }).await.expect("put succeeds");
+    let touch = pb::PutRequest { ignore_value: true, ignore_lease: true, ..put("k", "") };
     client.put_request(touch).await.expect("put succeeds");
     let stored = client.get("k").await.expect("the key exists");
-    assert_eq!(
-        (text(&stored.value), stored.version, stored.lease),
-        ("v".into(), 2, lease)
-    );
+    assert_eq!((text(&stored.value), stored.version, stored.lease), ("v".into(), 2, lease));
 }
 
 #[tokio::test]
@@ -251,26 +171,10 @@ async fn put_moves_a_key_from_one_lease_to_another() {
     let client = cluster.client(0);
     let (from, to) = (client.grant(600).await, client.grant(600).await);
     for lease in [from, to, to] {
-        client
-            .put_request(pb::PutRequest {
-                lease,
-                ..put("k", "v")
-            })
-            .await
-            .expect("put succeeds");
+        client.put_request(pb::PutRequest { lease, ..put("k", "v") }).await.expect("put succeeds");
     }
-    assert!(
-        client
-            .time_to_live(from)
-            .await
-            .expect("the lease exists")
-            .keys
-            .is_empty()
-    );
-    assert_eq!(
-        client.time_to_live(to).await.expect("the lease exists").keys,
-        [bytes("k")]
-    );
+    assert!(client.time_to_live(from).await.expect("the lease exists").keys.is_empty());
+    assert_eq!(client.time_to_live(to).await.expect("the lease exists").keys, [bytes("k")]);
     client.revoke(from).await.expect("revoke succeeds");
     assert!(client.get("k").await.is_some());
 }
@@ -283,17 +187,11 @@ async fn delete_range_counts_keys_and_returns_previous_pairs_in_key_order() {
         client.put(key, key).await;
     }
     let before = client.revision().await;
-    let request = pb::DeleteRangeRequest {
-        prev_kv: true,
-        ..delete_between("a", "d")
-    };
+    let request = pb::DeleteRangeRequest { prev_kv: true, ..delete_between("a", "d") };
     let reply = client.delete_request(request).await.expect("delete succeeds");
     assert_eq!(reply.deleted, 3);
     assert_eq!(reply.header.expect("header").revision, before + 1);
-    let previous: Vec<String> = kv_pairs(&reply.prev_kvs)
-        .iter()
-        .map(|pair| text(&pair.value))
-        .collect();
+    let previous: Vec<String> = kv_pairs(&reply.prev_kvs).iter().map(|pair| text(&pair.value)).collect();
     assert_eq!(previous, ["a", "b", "c"]);
     let reply = client.delete_request(delete("d")).await.expect("delete succeeds");
     assert_eq!((reply.deleted, reply.prev_kvs.len()), (1, 0));
@@ -304,17 +202,11 @@ async fn delete_of_nothing_changes_nothing() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let before = client.put("b", "v").await;
-    for request in [
-        delete("absent"),
-        delete_between("c", "d"),
-        delete_between("b", "a"),
-        delete_between("b", "b"),
-    ] {
+    for request in
+        [delete("absent"), delete_between("c", "d"), delete_between("b", "a"), delete_between("b", "b")]
+    {
         let reply = client.delete_request(request).await.expect("delete succeeds");
-        assert_eq!(
-            (reply.deleted, reply.header.expect("header").revision),
-            (0, before)
-        );
+        assert_eq!((reply.deleted, reply.header.expect("header").revision), (0, before));
     }
 }
 
@@ -325,15 +217,9 @@ async fn delete_from_a_key_on_and_of_everything() {
     for key in ["a", "b", "\u{10ffff}"] {
         client.put(key, "").await;
     }
-    let reply = client
-        .delete_request(delete_between("b", "\0"))
-        .await
-        .expect("delete succeeds");
+    let reply = client.delete_request(delete_between("b", "\0")).await.expect("delete succeeds");
     assert_eq!(reply.deleted, 2);
-    let reply = client
-        .delete_request(delete_all())
-        .await
-        .expect("delete succeeds");
+    let reply = client.delete_request(delete_all()).await.expect("delete succeeds");
     assert_eq!(reply.deleted, 1);
 }
 
@@ -342,13 +228,7 @@ async fn deleted_keys_leave_their_lease() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let lease = client.grant(600).await;
-    client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put("k", "v")
-        })
-        .await
-        .expect("put succeeds");
+    client.put_request(pb::PutRequest { lease, ..put("k", "v") }).await.expect("put succeeds");
     client.delete("k").await;
     client.put("k", "again").await;
     client.revoke(lease).await.expect("revoke succeeds");
@@ -372,12 +252,6 @@ async fn keys_revisions_and_versions_survive_kill_and_restart() {
     assert_eq!(after.kvs, before.kvs);
     assert_eq!(client.revision().await, 5);
     assert_eq!(client.hash_kv(0).await.expect("hash succeeds").hash, hash);
-    let old = client
-        .range(pb::RangeRequest {
-            revision: 2,
-            ..single("k")
-        })
-        .await
-        .expect("history is kept");
+    let old = client.range(pb::RangeRequest { revision: 2, ..single("k") }).await.expect("history is kept");
     assert_eq!(kv_pairs(&old.kvs)[0].value, "1");
 }

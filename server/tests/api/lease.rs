@@ -25,40 +25,22 @@ impl KeepAlive {
         let (requests, pending) = mpsc::channel(16);
         let mut service = client.lease();
         let call = async move { service.lease_keep_alive(ReceiverStream::new(pending)).await };
-        KeepAlive {
-            requests,
-            replies: Replies::of(call),
-        }
+        KeepAlive { requests, replies: Replies::of(call) }
     }
 
     async fn ask(&mut self, id: i64) -> pb::LeaseKeepAliveResponse {
-        self.requests
-            .send(pb::LeaseKeepAliveRequest { id })
-            .await
-            .expect("the stream is open");
+        self.requests.send(pb::LeaseKeepAliveRequest { id }).await.expect("the stream is open");
         let reply = in_time("a keep-alive reply", self.replies.next()).await;
-        reply
-            .expect("the stream has not failed")
-            .expect("the stream is open")
+        reply.expect("the stream has not failed").expect("the stream is open")
     }
 }
 
 async fn attach(client: &Client, lease: i64, key: &str) {
-    client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put(key, "")
-        })
-        .await
-        .expect("put succeeds");
+    client.put_request(pb::PutRequest { lease, ..put(key, "") }).await.expect("put succeeds");
 }
 
 async fn ids(client: &Client) -> Vec<i64> {
-    let reply = client
-        .lease()
-        .lease_leases(pb::LeaseLeasesRequest {})
-        .await
-        .expect("leases are listed");
+    let reply = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases are listed");
     let mut ids: Vec<i64> = reply.into_inner().leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     ids
@@ -111,11 +93,7 @@ async fn an_id_in_use_is_refused_after_the_life_is_checked() {
     let client = cluster.client(0);
     client.grant_request(600, 7).await.expect("grant succeeds");
     let refused = client.grant_request(600, 7).await;
-    assert_refused(
-        refused,
-        Code::FailedPrecondition,
-        "etcdserver: lease already exists",
-    );
+    assert_refused(refused, Code::FailedPrecondition, "etcdserver: lease already exists");
     let refused = client.grant_request(i64::MAX, 7).await;
     assert_refused(refused, Code::OutOfRange, "etcdserver: too large lease TTL");
 }
@@ -137,14 +115,7 @@ async fn revoke_deletes_every_key_in_one_revision_and_in_order() {
     let reply = watching.next().await;
     let deletions: Vec<String> = watching::events(&reply).iter().map(short).collect();
     let at = before + 1;
-    assert_eq!(
-        deletions,
-        [
-            format!("DELETE a @{at}"),
-            format!("DELETE b @{at}"),
-            format!("DELETE c @{at}")
-        ]
-    );
+    assert_eq!(deletions, [format!("DELETE a @{at}"), format!("DELETE b @{at}"), format!("DELETE c @{at}")]);
     assert_eq!(client.range(everything()).await.expect("range succeeds").count, 1);
 }
 
@@ -165,21 +136,10 @@ async fn a_lease_that_is_not_there() {
     let before = client.put("k", "v").await;
     let text = "etcdserver: requested lease not found";
     assert_refused(client.revoke(4711).await, Code::NotFound, text);
-    let put_with = client
-        .put_request(pb::PutRequest {
-            lease: 4711,
-            ..put("k", "x")
-        })
-        .await;
+    let put_with = client.put_request(pb::PutRequest { lease: 4711, ..put("k", "x") }).await;
     assert_refused(put_with, Code::NotFound, text);
-    let reply = client
-        .time_to_live(4711)
-        .await
-        .expect("the answer is a negative life");
-    assert_eq!(
-        (reply.id, reply.ttl, reply.granted_ttl, reply.keys.len()),
-        (4711, -1, 0, 0)
-    );
+    let reply = client.time_to_live(4711).await.expect("the answer is a negative life");
+    assert_eq!((reply.id, reply.ttl, reply.granted_ttl, reply.keys.len()), (4711, -1, 0, 0));
     let mut keep_alive = KeepAlive::open(&client);
     assert_eq!(keep_alive.ask(4711).await.ttl, 0);
     // The stream goes on.
@@ -195,21 +155,10 @@ async fn time_to_live_lists_keys_only_when_asked() {
     let lease = client.grant(600).await;
     attach(&client, lease, "k").await;
     let reply = client.time_to_live(lease).await.expect("the lease exists");
-    assert_eq!(
-        (reply.id, reply.granted_ttl, reply.keys),
-        (lease, 600, vec![bytes("k")])
-    );
+    assert_eq!((reply.id, reply.granted_ttl, reply.keys), (lease, 600, vec![bytes("k")]));
     assert!((590..=600).contains(&reply.ttl), "{}", reply.ttl);
-    let request = pb::LeaseTimeToLiveRequest {
-        id: lease,
-        keys: false,
-    };
-    let reply = client
-        .lease()
-        .lease_time_to_live(request)
-        .await
-        .expect("the lease exists")
-        .into_inner();
+    let request = pb::LeaseTimeToLiveRequest { id: lease, keys: false };
+    let reply = client.lease().lease_time_to_live(request).await.expect("the lease exists").into_inner();
     assert!(reply.keys.is_empty());
 }
 
@@ -224,17 +173,9 @@ async fn keep_alive_answers_each_request_in_order() {
         assert_eq!((reply.id, reply.ttl), (id, ttl));
         assert_eq!(reply.header.expect("header").revision, client.revision().await);
     }
-    let KeepAlive {
-        requests,
-        mut replies,
-    } = keep_alive;
+    let KeepAlive { requests, mut replies } = keep_alive;
     drop(requests);
-    assert!(
-        in_time("the end", replies.next())
-            .await
-            .expect("the stream ends well")
-            .is_none()
-    );
+    assert!(in_time("the end", replies.next()).await.expect("the stream ends well").is_none());
 }
 
 #[tokio::test]
@@ -321,10 +262,7 @@ async fn any_member_serves_leases() {
             let reply = client.time_to_live(lease).await.expect("an answer");
             assert_eq!(reply.granted_ttl, 600, "granted by {granting}, asked of {asking}");
             let reply = KeepAlive::open(&client).ask(lease).await;
-            assert_eq!(
-                reply.ttl, 600,
-                "granted by {granting}, kept alive through {asking}"
-            );
+            assert_eq!(reply.ttl, 600, "granted by {granting}, kept alive through {asking}");
         }
         let last = cluster.client((granting + 1) % cluster.size());
         last.revoke(lease).await.expect("revoke succeeds");

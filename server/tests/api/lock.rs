@@ -15,22 +15,11 @@ use crate::api::harness::Cluster;
 const TTL: i64 = 600;
 
 async fn lock(client: &Client, name: &str, lease: i64) -> Result<LockResponse, Status> {
-    client
-        .lock()
-        .lock(LockRequest {
-            name: bytes(name),
-            lease,
-        })
-        .await
-        .map(tonic::Response::into_inner)
+    client.lock().lock(LockRequest { name: bytes(name), lease }).await.map(tonic::Response::into_inner)
 }
 
 async fn unlock(client: &Client, key: &str) {
-    let reply = client
-        .lock()
-        .unlock(UnlockRequest { key: bytes(key) })
-        .await
-        .expect("unlock succeeds");
+    let reply = client.lock().unlock(UnlockRequest { key: bytes(key) }).await.expect("unlock succeeds");
     assert!(reply.into_inner().header.is_some());
 }
 
@@ -57,14 +46,7 @@ async fn a_lock_without_a_lease_gets_one() {
     let key = text(&lock(&client, "name", 0).await.expect("the lock is free").key);
     let lease = client.get(&key).await.expect("the key exists").lease;
     assert_eq!(key, format!("name/{lease:x}"));
-    assert_eq!(
-        client
-            .time_to_live(lease)
-            .await
-            .expect("the lease exists")
-            .granted_ttl,
-        60
-    );
+    assert_eq!(client.time_to_live(lease).await.expect("the lease exists").granted_ttl, 60);
 }
 
 #[tokio::test]
@@ -73,9 +55,7 @@ async fn the_same_lease_holds_the_lock_already() {
     let client = cluster.client(0);
     let lease = client.grant(TTL).await;
     let first = lock(&client, "name", lease).await.expect("the lock is free");
-    let second = lock(&client, "name", lease)
-        .await
-        .expect("the lock is held by this lease");
+    let second = lock(&client, "name", lease).await.expect("the lock is held by this lease");
     assert_eq!(first.key, second.key);
 }
 
@@ -89,12 +69,7 @@ async fn waiters_get_the_lock_in_the_order_they_came() {
     for _ in 0..3 {
         leases.push(client.grant(TTL).await);
     }
-    let held = text(
-        &lock(&client, "name", leases[0])
-            .await
-            .expect("the lock is free")
-            .key,
-    );
+    let held = text(&lock(&client, "name", leases[0]).await.expect("the lock is free").key);
     watching.events(1).await;
     let mut waiters = Vec::new();
     for lease in &leases[1..] {
@@ -136,10 +111,7 @@ async fn a_waiter_that_gives_up_leaves_the_line() {
             _ = in_line => {}
         }
     }
-    soon("the key is gone", || async {
-        client.get(&key).await.is_none().then_some(())
-    })
-    .await;
+    soon("the key is gone", || async { client.get(&key).await.is_none().then_some(()) }).await;
 }
 
 #[tokio::test]
@@ -151,9 +123,7 @@ async fn unlocking_what_is_not_locked_succeeds() {
 #[tokio::test]
 async fn a_lease_that_is_not_there_is_refused_with_the_code_unknown() {
     let cluster = Cluster::single().await;
-    let status = lock(&cluster.client(0), "name", 4711)
-        .await
-        .expect_err("no such lease");
+    let status = lock(&cluster.client(0), "name", 4711).await.expect_err("no such lease");
     assert_eq!(status.message(), "etcdserver: requested lease not found");
     assert_eq!(status.code(), tonic::Code::Unknown);
 }

@@ -18,26 +18,12 @@ async fn alarm(
     member_id: u64,
     alarm: AlarmType,
 ) -> Result<Vec<pb::AlarmMember>, Status> {
-    let request = pb::AlarmRequest {
-        action: action.into(),
-        member_id,
-        alarm: alarm.into(),
-    };
-    client
-        .maintenance()
-        .alarm(request)
-        .await
-        .map(|reply| reply.into_inner().alarms)
+    let request = pb::AlarmRequest { action: action.into(), member_id, alarm: alarm.into() };
+    client.maintenance().alarm(request).await.map(|reply| reply.into_inner().alarms)
 }
 
 async fn own_id(client: &Client) -> u64 {
-    client
-        .status()
-        .await
-        .expect("status succeeds")
-        .header
-        .expect("header")
-        .member_id
+    client.status().await.expect("status succeeds").header.expect("header").member_id
 }
 
 #[tokio::test]
@@ -46,20 +32,9 @@ async fn status_tells_version_sizes_and_log_positions() {
     let client = cluster.client(0);
     client.put("k", "v").await;
     let status = client.status().await.expect("status succeeds");
-    let version: Vec<u32> = status
-        .version
-        .split('.')
-        .map(|part| part.parse().expect("a number"))
-        .collect();
-    assert!(
-        version.len() == 3 && version >= vec![3, 7, 0],
-        "{}",
-        status.version
-    );
-    assert_eq!(
-        (status.leader, status.is_learner),
-        (status.header.expect("header").member_id, false)
-    );
+    let version: Vec<u32> = status.version.split('.').map(|part| part.parse().expect("a number")).collect();
+    assert!(version.len() == 3 && version >= vec![3, 7, 0], "{}", status.version);
+    assert_eq!((status.leader, status.is_learner), (status.header.expect("header").member_id, false));
     assert_eq!(status.db_size_quota, 2 << 30);
     assert!(status.db_size > 0 && status.db_size_in_use > 0 && status.db_size_in_use <= status.db_size);
     assert!(status.raft_term > 0 && status.raft_applied_index > 0);
@@ -75,15 +50,7 @@ async fn status_tells_version_sizes_and_log_positions() {
 #[tokio::test]
 async fn the_quota_is_reported() {
     let cluster = Cluster::fresh(1, &["--quota-backend-bytes=33554432"]).await;
-    assert_eq!(
-        cluster
-            .client(0)
-            .status()
-            .await
-            .expect("status succeeds")
-            .db_size_quota,
-        32 << 20
-    );
+    assert_eq!(cluster.client(0).status().await.expect("status succeeds").db_size_quota, 32 << 20);
 }
 
 #[tokio::test]
@@ -92,11 +59,7 @@ async fn members_at_one_revision_have_one_hash() {
     let first = cluster.client(0).put("k", "1").await;
     cluster.client(1).put("k", "2").await;
     let newest = cluster.client(2).put("l", "3").await;
-    cluster
-        .client(0)
-        .compact(first)
-        .await
-        .expect("compaction succeeds");
+    cluster.client(0).compact(first).await.expect("compaction succeeds");
     for revision in [newest - 1, newest] {
         let mut hashes = Vec::new();
         for index in 0..cluster.size() {
@@ -142,17 +105,9 @@ async fn hashes_of_revisions_out_of_reach_are_refused() {
     let newest = client.put("k", "3").await;
     client.compact(newest).await.expect("compaction succeeds");
     let refused = client.hash_kv(newest + 1).await;
-    assert_refused(
-        refused,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision is a future revision",
-    );
+    assert_refused(refused, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
     let refused = client.hash_kv(old).await;
-    assert_refused(
-        refused,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision has been compacted",
-    );
+    assert_refused(refused, Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 }
 
 #[tokio::test]
@@ -161,11 +116,7 @@ async fn defragment_answers_without_a_header_and_changes_nothing() {
     let client = cluster.client(0);
     let revision = client.put("k", "v").await;
     let hash = client.hash_kv(0).await.expect("hash succeeds").hash;
-    let reply = client
-        .maintenance()
-        .defragment(pb::DefragmentRequest {})
-        .await
-        .expect("defragment succeeds");
+    let reply = client.maintenance().defragment(pb::DefragmentRequest {}).await.expect("defragment succeeds");
     assert!(reply.into_inner().header.is_none());
     assert_eq!(client.revision().await, revision);
     assert_eq!(client.hash_kv(0).await.expect("hash succeeds").hash, hash);
@@ -177,65 +128,27 @@ async fn alarms_are_raised_listed_and_cleared_one_by_one() {
     let client = cluster.client(0);
     let id = own_id(&client).await;
     use AlarmAction::{Activate, Deactivate, Get};
-    let raised = |member_id, alarm: AlarmType| {
-        vec![pb::AlarmMember {
-            member_id,
-            alarm: alarm.into(),
-        }]
-    };
-    assert_eq!(
-        alarm(&client, Get, 0, AlarmType::None)
-            .await
-            .expect("get succeeds"),
-        []
-    );
-    assert_eq!(
-        alarm(&client, Activate, id, AlarmType::None)
-            .await
-            .expect("activate succeeds"),
-        []
-    );
+    let raised = |member_id, alarm: AlarmType| vec![pb::AlarmMember { member_id, alarm: alarm.into() }];
+    assert_eq!(alarm(&client, Get, 0, AlarmType::None).await.expect("get succeeds"), []);
+    assert_eq!(alarm(&client, Activate, id, AlarmType::None).await.expect("activate succeeds"), []);
     for _ in 0..2 {
-        let reply = alarm(&client, Activate, id, AlarmType::Nospace)
-            .await
-            .expect("activate succeeds");
+        let reply = alarm(&client, Activate, id, AlarmType::Nospace).await.expect("activate succeeds");
         assert_eq!(reply, raised(id, AlarmType::Nospace));
     }
-    for (member, kind) in [
-        (0, AlarmType::None),
-        (4711, AlarmType::None),
-        (0, AlarmType::Nospace),
-    ] {
+    for (member, kind) in [(0, AlarmType::None), (4711, AlarmType::None), (0, AlarmType::Nospace)] {
         let listed = alarm(&client, Get, member, kind).await.expect("get succeeds");
         assert_eq!(listed, raised(id, AlarmType::Nospace));
     }
-    assert_eq!(
-        alarm(&client, Get, 0, AlarmType::Corrupt)
-            .await
-            .expect("get succeeds"),
-        []
-    );
+    assert_eq!(alarm(&client, Get, 0, AlarmType::Corrupt).await.expect("get succeeds"), []);
     let errors = client.status().await.expect("status succeeds").errors.join("");
     assert_eq!(errors.replace("  ", " "), format!("memberID:{id} alarm:NOSPACE"));
     // Only the exact pair is cleared.
     for (member, kind) in [(id + 1, AlarmType::Nospace), (id, AlarmType::Corrupt)] {
-        assert_eq!(
-            alarm(&client, Deactivate, member, kind)
-                .await
-                .expect("deactivate succeeds"),
-            []
-        );
+        assert_eq!(alarm(&client, Deactivate, member, kind).await.expect("deactivate succeeds"), []);
     }
-    let reply = alarm(&client, Deactivate, id, AlarmType::Nospace)
-        .await
-        .expect("deactivate succeeds");
+    let reply = alarm(&client, Deactivate, id, AlarmType::Nospace).await.expect("deactivate succeeds");
     assert_eq!(reply, raised(id, AlarmType::Nospace));
-    assert_eq!(
-        alarm(&client, Get, 0, AlarmType::None)
-            .await
-            .expect("get succeeds"),
-        []
-    );
+    assert_eq!(alarm(&client, Get, 0, AlarmType::None).await.expect("get succeeds"), []);
 }
 
 #[tokio::test]
@@ -246,47 +159,26 @@ async fn under_no_space_reads_and_deletions_work_and_writes_are_refused() {
     client.put("k", "v").await;
     let lease = client.grant(600).await;
     let before = client.put("l", "v").await;
-    alarm(&client, AlarmAction::Activate, id, AlarmType::Nospace)
-        .await
-        .expect("activate succeeds");
-    assert_refused(
-        client.put_request(put("k", "x")).await,
-        Code::ResourceExhausted,
-        NO_SPACE,
-    );
-    assert_refused(
-        client.grant_request(600, 0).await,
-        Code::ResourceExhausted,
-        NO_SPACE,
-    );
+    alarm(&client, AlarmAction::Activate, id, AlarmType::Nospace).await.expect("activate succeeds");
+    assert_refused(client.put_request(put("k", "x")).await, Code::ResourceExhausted, NO_SPACE);
+    assert_refused(client.grant_request(600, 0).await, Code::ResourceExhausted, NO_SPACE);
     let writes = client.run(vec![Op::RequestPut(put("k", "x"))]).await;
     assert_refused(writes, Code::ResourceExhausted, NO_SPACE);
     let in_other_branch = pb::TxnRequest {
-        failure: vec![pb::RequestOp {
-            request: Some(Op::RequestPut(put("k", "x"))),
-        }],
+        failure: vec![pb::RequestOp { request: Some(Op::RequestPut(put("k", "x"))) }],
         ..Default::default()
     };
-    assert_refused(
-        client.txn(in_other_branch).await,
-        Code::ResourceExhausted,
-        NO_SPACE,
-    );
+    assert_refused(client.txn(in_other_branch).await, Code::ResourceExhausted, NO_SPACE);
     assert_eq!(client.revision().await, before);
     assert!(client.get("k").await.is_some());
     client
-        .run(vec![
-            Op::RequestDeleteRange(delete("l")),
-            Op::RequestRange(single("k")),
-        ])
+        .run(vec![Op::RequestDeleteRange(delete("l")), Op::RequestRange(single("k"))])
         .await
         .expect("no put");
     assert_eq!(client.delete("k").await, before + 2);
     client.compact(before).await.expect("compaction succeeds");
     client.revoke(lease).await.expect("revoke succeeds");
-    alarm(&client, AlarmAction::Deactivate, id, AlarmType::Nospace)
-        .await
-        .expect("deactivate succeeds");
+    alarm(&client, AlarmAction::Deactivate, id, AlarmType::Nospace).await.expect("deactivate succeeds");
     client.put("k", "again").await;
 }
 
@@ -297,28 +189,17 @@ async fn under_corrupt_only_reads_work() {
     let id = own_id(&client).await;
     let before = client.put("k", "v").await;
     let lease = client.grant(600).await;
-    alarm(&client, AlarmAction::Activate, id, AlarmType::Corrupt)
-        .await
-        .expect("activate succeeds");
+    alarm(&client, AlarmAction::Activate, id, AlarmType::Corrupt).await.expect("activate succeeds");
     let text = "etcdserver: corrupt cluster";
     assert_refused(client.put_request(put("k", "x")).await, Code::DataLoss, text);
     assert_refused(client.delete_request(delete("k")).await, Code::DataLoss, text);
-    assert_refused(
-        client.run(vec![Op::RequestDeleteRange(delete("k"))]).await,
-        Code::DataLoss,
-        text,
-    );
+    assert_refused(client.run(vec![Op::RequestDeleteRange(delete("k"))]).await, Code::DataLoss, text);
     assert_refused(client.compact(before).await, Code::DataLoss, text);
     assert_refused(client.grant_request(600, 0).await, Code::DataLoss, text);
     assert_refused(client.revoke(lease).await, Code::DataLoss, text);
     assert!(client.get("k").await.is_some());
-    client
-        .run(vec![Op::RequestRange(single("k"))])
-        .await
-        .expect("a read-only txn");
-    alarm(&client, AlarmAction::Deactivate, id, AlarmType::Corrupt)
-        .await
-        .expect("deactivate succeeds");
+    client.run(vec![Op::RequestRange(single("k"))]).await.expect("a read-only txn");
+    alarm(&client, AlarmAction::Deactivate, id, AlarmType::Corrupt).await.expect("deactivate succeeds");
     assert_eq!(client.put("k", "again").await, before + 1);
 }
 
@@ -337,29 +218,18 @@ async fn crossing_the_quota_raises_an_alarm_that_only_a_client_clears() {
         }
         // etcd knows what it has taken once it commits it, which is each 100 ms: a quick disk takes much
         // meanwhile.
-        assert!(
-            accepted.len() * large.len() < 64 * QUOTA,
-            "the quota does not hold"
-        );
+        assert!(accepted.len() * large.len() < 64 * QUOTA, "the quota does not hold");
     };
-    assert_eq!(
-        (refused.code(), refused.message()),
-        (Code::ResourceExhausted, NO_SPACE)
-    );
+    assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, NO_SPACE));
     if Difference::PutOverQuotaIsNotStored.applies() {
         assert_eq!(client.get(&format!("k{}", accepted.len())).await, None);
     }
     let raised = soon("the alarm", || async {
-        let listed = alarm(&client, AlarmAction::Get, 0, AlarmType::None)
-            .await
-            .expect("get succeeds");
+        let listed = alarm(&client, AlarmAction::Get, 0, AlarmType::None).await.expect("get succeeds");
         listed.first().copied()
     })
     .await;
-    assert_eq!(
-        (raised.member_id, raised.alarm()),
-        (own_id(&client).await, AlarmType::Nospace)
-    );
+    assert_eq!((raised.member_id, raised.alarm()), (own_id(&client).await, AlarmType::Nospace));
     // Freed space does not clear it, nor does a restart.
     for key in &accepted {
         client.delete(key).await;
@@ -367,30 +237,12 @@ async fn crossing_the_quota_raises_an_alarm_that_only_a_client_clears() {
     cluster.kill(0);
     cluster.restart(0).await;
     let client = cluster.client(0);
-    assert_refused(
-        client.put_request(put("small", "")).await,
-        Code::ResourceExhausted,
-        NO_SPACE,
-    );
+    assert_refused(client.put_request(put("small", "")).await, Code::ResourceExhausted, NO_SPACE);
     let revision = client.revision().await;
-    let physical = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
+    let physical = pb::CompactionRequest { revision, physical: true };
     client.kv().compact(physical).await.expect("compaction succeeds");
-    client
-        .maintenance()
-        .defragment(pb::DefragmentRequest {})
-        .await
-        .expect("defragment succeeds");
-    alarm(
-        &client,
-        AlarmAction::Deactivate,
-        raised.member_id,
-        AlarmType::Nospace,
-    )
-    .await
-    .expect("cleared");
+    client.maintenance().defragment(pb::DefragmentRequest {}).await.expect("defragment succeeds");
+    alarm(&client, AlarmAction::Deactivate, raised.member_id, AlarmType::Nospace).await.expect("cleared");
     client.put("small", "").await;
 }
 
@@ -418,14 +270,8 @@ async fn room_below_the_quota_clears_its_alarm() {
     assert_eq!(raised, [id], "only the member that refused raises it");
     let revision = client.revision().await;
     client.compact(revision).await.expect("compaction succeeds");
-    soon("the alarm to go", || async {
-        alarms().await.is_empty().then_some(())
-    })
-    .await;
-    client
-        .put_request(put("small", ""))
-        .await
-        .expect("there is room again");
+    soon("the alarm to go", || async { alarms().await.is_empty().then_some(()) }).await;
+    client.put_request(put("small", "")).await.expect("there is room again");
     assert!(client.get("k").await.is_some());
 }
 
@@ -461,11 +307,7 @@ async fn recover_from_the_quota(members: usize, flags: &[&str]) {
             revision: leader.revision().await,
             physical: !Difference::DefragmentFinishesCompaction.applies(),
         };
-        leader
-            .kv()
-            .compact(compaction)
-            .await
-            .expect("compaction succeeds");
+        leader.kv().compact(compaction).await.expect("compaction succeeds");
         let defragment = async |client: &Client| {
             if !Difference::DefragmentFinishesCompaction.applies() {
                 // Returns once this member has deleted the rows, although the revision is compacted already.
@@ -476,21 +318,12 @@ async fn recover_from_the_quota(members: usize, flags: &[&str]) {
             defragmented.expect("defragment succeeds");
             let status = client.status().await.expect("status succeeds");
             let half = i64::try_from(QUOTA / 2).expect("a small number");
-            assert!(
-                status.db_size_in_use < half && status.db_size < half,
-                "{status:?}"
-            );
+            assert!(status.db_size_in_use < half && status.db_size < half, "{status:?}");
         };
         futures::future::join_all(clients.iter().map(defragment)).await;
         let raised = alarm(leader, AlarmAction::Get, 0, AlarmType::None).await;
         for raised in raised.expect("get succeeds") {
-            let cleared = alarm(
-                leader,
-                AlarmAction::Deactivate,
-                raised.member_id,
-                AlarmType::Nospace,
-            )
-            .await;
+            let cleared = alarm(leader, AlarmAction::Deactivate, raised.member_id, AlarmType::Nospace).await;
             cleared.expect("deactivate succeeds");
         }
         for client in &clients {
@@ -526,11 +359,8 @@ async fn defragment_returns_after_the_file_has_shrunk_with_and_without_hole_punc
         return;
     }
     for reclaims in [true, false] {
-        let cluster = Cluster::fresh(
-            1,
-            &[&format!("--reclaim-space={reclaims}"), "--compression=false"],
-        )
-        .await;
+        let cluster =
+            Cluster::fresh(1, &[&format!("--reclaim-space={reclaims}"), "--compression=false"]).await;
         let client = cluster.client(0);
         let large = "v".repeat(VALUE_BYTES as usize);
         // Live values between the dead ones keep redb from truncating the file instead.
@@ -538,10 +368,7 @@ async fn defragment_returns_after_the_file_has_shrunk_with_and_without_hole_punc
             client.put("k", &large).await;
             client.put(&format!("live{version}"), &large[..10_000]).await;
         }
-        client
-            .compact(client.revision().await)
-            .await
-            .expect("compaction succeeds");
+        client.compact(client.revision().await).await.expect("compaction succeeds");
         let defragmented = client.maintenance().defragment(pb::DefragmentRequest {}).await;
         defragmented.expect("defragment succeeds");
         let database = cluster[0].data_dir.join("member/snap/db");
@@ -569,23 +396,10 @@ async fn the_hash_at_a_revision_survives_a_compaction_at_that_revision() {
         client.put("k", "old").await;
         let revision = client.put("k", "new").await;
         let before = client.hash_kv(revision).await.expect("hash succeeds");
-        let compaction = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        client
-            .kv()
-            .compact(compaction)
-            .await
-            .expect("compaction succeeds");
+        let compaction = pb::CompactionRequest { revision, physical: true };
+        client.kv().compact(compaction).await.expect("compaction succeeds");
         let after = client.hash_kv(revision).await.expect("hash succeeds");
-        assert_eq!(
-            (after.hash, after.compact_revision),
-            (before.hash, before.compact_revision)
-        );
-        assert_eq!(
-            client.hash_kv(0).await.expect("hash succeeds").compact_revision,
-            revision
-        );
+        assert_eq!((after.hash, after.compact_revision), (before.hash, before.compact_revision));
+        assert_eq!(client.hash_kv(0).await.expect("hash succeeds").compact_revision, revision);
     }
 }

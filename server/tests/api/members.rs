@@ -19,21 +19,10 @@ async fn members_are_listed_in_the_order_of_their_ids() {
     }
     assert!(lists.iter().all(|list| *list == lists[0]));
     for index in 0..cluster.size() {
-        let own = cluster
-            .client(index)
-            .status()
-            .await
-            .expect("status succeeds")
-            .header
-            .expect("header");
-        let entry = lists[0]
-            .iter()
-            .find(|member| member.id == own.member_id)
-            .expect("a member of the cluster");
-        assert_eq!(
-            entry.client_ur_ls,
-            [format!("http://{}", cluster.endpoint(index))]
-        );
+        let own = cluster.client(index).status().await.expect("status succeeds").header.expect("header");
+        let entry =
+            lists[0].iter().find(|member| member.id == own.member_id).expect("a member of the cluster");
+        assert_eq!(entry.client_ur_ls, [format!("http://{}", cluster.endpoint(index))]);
         assert!(!entry.is_learner && entry.peer_ur_ls.len() == 1);
     }
 }
@@ -41,14 +30,8 @@ async fn members_are_listed_in_the_order_of_their_ids() {
 #[tokio::test]
 async fn names_and_urls_are_those_of_the_flags() {
     let cluster = Cluster::fresh(3, &[]).await;
-    let mut names: Vec<String> = cluster
-        .client(0)
-        .member_list()
-        .await
-        .members
-        .into_iter()
-        .map(|member| member.name)
-        .collect();
+    let mut names: Vec<String> =
+        cluster.client(0).member_list().await.members.into_iter().map(|member| member.name).collect();
     names.sort();
     assert_eq!(names, ["m0", "m1", "m2"]);
     for member in cluster.client(0).member_list().await.members {
@@ -64,12 +47,7 @@ async fn the_local_list_is_answered_without_a_quorum() {
     cluster.kill(0);
     cluster.kill(1);
     let request = pb::MemberListRequest { linearizable: false };
-    let reply = cluster
-        .client(2)
-        .cluster()
-        .member_list(request)
-        .await
-        .expect("the local list");
+    let reply = cluster.client(2).cluster().member_list(request).await.expect("the local list");
     assert_eq!(reply.into_inner().members, members);
 }
 
@@ -96,36 +74,19 @@ async fn the_lead_moves_to_the_member_named() {
     let from = cluster.leader(0).await;
     let to = (from + 1) % cluster.size();
     let id_of = async |index: usize| {
-        cluster
-            .client(index)
-            .status()
-            .await
-            .expect("status succeeds")
-            .header
-            .expect("header")
-            .member_id
+        cluster.client(index).status().await.expect("status succeeds").header.expect("header").member_id
     };
     let move_to = async |asked: usize, target_id| {
-        cluster
-            .client(asked)
-            .maintenance()
-            .move_leader(pb::MoveLeaderRequest { target_id })
-            .await
+        cluster.client(asked).maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await
     };
     let refused = move_to(to, id_of(to).await).await;
     assert_refused(refused, Code::FailedPrecondition, "etcdserver: not leader");
     for unknown in [0, 4711] {
         let refused = move_to(from, unknown).await;
-        assert_refused(
-            refused,
-            Code::FailedPrecondition,
-            "etcdserver: bad leader transferee",
-        );
+        assert_refused(refused, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     }
     // To itself: nothing to do.
-    move_to(from, id_of(from).await)
-        .await
-        .expect("the leader keeps the lead");
+    move_to(from, id_of(from).await).await.expect("the leader keeps the lead");
     assert_eq!(cluster.leader(from).await, from);
     let reply = move_to(from, id_of(to).await).await.expect("the lead moves");
     assert!(reply.into_inner().header.is_none());

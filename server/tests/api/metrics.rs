@@ -78,10 +78,7 @@ const FAMILIES: [(&str, &str); 72] = [
     ("etcd_snap_db_fsync_duration_seconds", "histogram"),
     ("etcd_snap_db_save_total_duration_seconds", "histogram"),
     ("etcd_debugging_snap_save_total_duration_seconds", "histogram"),
-    (
-        "etcd_debugging_snap_save_marshalling_duration_seconds",
-        "histogram",
-    ),
+    ("etcd_debugging_snap_save_marshalling_duration_seconds", "histogram"),
     ("etcd_mvcc_put_total", "counter"),
     ("etcd_mvcc_delete_total", "counter"),
     ("etcd_mvcc_txn_total", "counter"),
@@ -105,10 +102,7 @@ impl Scrape {
     pub async fn of(cluster: &Cluster, member: usize) -> Self {
         let (code, body) = get(cluster.endpoint(member), "/metrics").await;
         assert_eq!(code, 200);
-        let mut scrape = Self {
-            types: BTreeMap::new(),
-            series: BTreeMap::new(),
-        };
+        let mut scrape = Self { types: BTreeMap::new(), series: BTreeMap::new() };
         for line in body.lines() {
             if let Some(described) = line.strip_prefix("# TYPE ") {
                 let (name, kind) = described.split_once(' ').expect("a name and a type");
@@ -125,28 +119,17 @@ impl Scrape {
     }
 
     pub fn value(&self, series: &str) -> f64 {
-        *self
-            .series
-            .get(series)
-            .unwrap_or_else(|| panic!("no {series} among {:#?}", self.series.keys()))
+        *self.series.get(series).unwrap_or_else(|| panic!("no {series} among {:#?}", self.series.keys()))
     }
 
     fn handled(&self, kind: &str, service: &str, method: &str, code: &str) -> f64 {
-        let labels = [
-            ("grpc_code", code),
-            ("grpc_method", method),
-            ("grpc_service", service),
-            ("grpc_type", kind),
-        ];
+        let labels =
+            [("grpc_code", code), ("grpc_method", method), ("grpc_service", service), ("grpc_type", kind)];
         let found = self.series.iter().find(|(series, _)| {
             series.starts_with("grpc_server_handled_total{")
-                && labels
-                    .iter()
-                    .all(|(label, value)| series.contains(&format!("{label}=\"{value}\"")))
+                && labels.iter().all(|(label, value)| series.contains(&format!("{label}=\"{value}\"")))
         });
-        *found
-            .unwrap_or_else(|| panic!("no {service}/{method} with {code}"))
-            .1
+        *found.unwrap_or_else(|| panic!("no {service}/{method} with {code}")).1
     }
 }
 
@@ -180,11 +163,7 @@ async fn what_dashboards_and_alerts_read_is_there_from_the_start() {
         ("unary", "etcdserverpb.Auth", "UserAdd"),
     ] {
         for code in ["OK", "Unavailable", "DeadlineExceeded", "Unauthenticated"] {
-            assert_eq!(
-                scrape.handled(kind, service, method, code),
-                0.0,
-                "{method} {code}"
-            );
+            assert_eq!(scrape.handled(kind, service, method, code), 0.0, "{method} {code}");
         }
     }
     for bound in ["0.001", "8.192", "+Inf"] {
@@ -229,10 +208,7 @@ async fn an_open_stream_has_started_and_is_not_handled() {
     let client = cluster.client(0);
     let (requests, stream) = tokio::sync::mpsc::channel(1);
     let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
-    requests
-        .send(LeaseKeepAliveRequest { id: 77 })
-        .await
-        .expect("room");
+    requests.send(LeaseKeepAliveRequest { id: 77 }).await.expect("room");
     let replies = client.lease().lease_keep_alive(stream).await;
     let mut replies = replies.expect("a stream").into_inner();
     replies.next().await.expect("a reply").expect("it went well");
@@ -271,10 +247,7 @@ async fn operations_and_requests_are_counted_by_kind() {
     client.put("a", "1").await;
     let put_op = |key| pb::request_op::Request::RequestPut(put(key, "2"));
     client.run(vec![put_op("b")]).await.expect("a txn of one");
-    client
-        .run(vec![put_op("c"), put_op("d")])
-        .await
-        .expect("a txn of two");
+    client.run(vec![put_op("c"), put_op("d")]).await.expect("a txn of two");
     client.delete("a").await;
     client.get("b").await;
     let after = Scrape::of(&cluster, 0).await;
@@ -321,55 +294,31 @@ async fn compactions_leases_and_label_values_are_reported_as_etcd_does() {
     client.put("key", "old").await;
     let revision = client.put("key", "newer").await;
     client.grant(100).await;
-    let compaction = kelson_proto::etcdserverpb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client
-        .kv()
-        .compact(compaction)
-        .await
-        .expect("compaction succeeds");
+    let compaction = kelson_proto::etcdserverpb::CompactionRequest { revision, physical: true };
+    client.kv().compact(compaction).await.expect("compaction succeeds");
     let id = client.member_id().await;
     let expected = [
         (r#"etcd_cluster_version{cluster_version="3.7"}"#, 1.0),
-        (
-            &format!(r#"etcd_network_known_peers{{Local="{id:x}",Remote="{id:x}"}}"#),
-            1.0,
-        ),
+        (&format!(r#"etcd_network_known_peers{{Local="{id:x}",Remote="{id:x}"}}"#), 1.0),
         (r#"etcd_debugging_lease_ttl_total_bucket{le="64"}"#, 0.0),
         (r#"etcd_debugging_lease_ttl_total_bucket{le="1.048576e+06"}"#, 1.0),
         ("etcd_debugging_mvcc_total_put_size_in_bytes", 14.0),
         ("etcd_debugging_mvcc_pending_events_total", 0.0),
         ("etcd_debugging_mvcc_db_compaction_keys_total", 1.0),
-        (
-            r#"etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_bucket{le="819200"}"#,
-            1.0,
-        ),
-        (
-            r#"etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_bucket{le="+Inf"}"#,
-            1.0,
-        ),
+        (r#"etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_bucket{le="819200"}"#, 1.0),
+        (r#"etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds_bucket{le="+Inf"}"#, 1.0),
     ];
     // Some of them are updated after the response.
     let scrape = soon("the expected values", || async {
         let scrape = Scrape::of(&cluster, 0).await;
-        let differing = expected
-            .iter()
-            .find(|(series, value)| scrape.series.get(*series) != Some(value));
+        let differing = expected.iter().find(|(series, value)| scrape.series.get(*series) != Some(value));
         if let Some((series, _)) = differing {
             eprintln!("{series} is {:?}", scrape.series.get(*series));
         }
         (differing.is_none() && scrape.value("etcd_debugging_mvcc_db_compaction_last") > 1e9)
             .then_some(scrape)
     });
-    assert!(
-        scrape
-            .await
-            .series
-            .keys()
-            .any(|series| series.contains(r#"le="1.6384""#))
-    );
+    assert!(scrape.await.series.keys().any(|series| series.contains(r#"le="1.6384""#)));
 }
 
 #[tokio::test]
@@ -383,19 +332,12 @@ async fn every_metric_of_the_dashboard_and_the_alert_rules_is_served() {
         include_str!("../../../deploy/grafana/kelson.json"),
         include_str!("../../../deploy/prometheus/kelson.rules.yaml"),
     ];
-    let words = files
-        .iter()
-        .flat_map(|file| file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    let words = files.iter().flat_map(|file| file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
     let prefixes = ["kelson_", "etcd_", "grpc_server_", "process_"];
-    let names: Vec<_> = words
-        .filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
-        .collect();
+    let names: Vec<_> = words.filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix))).collect();
     assert!(names.len() > 40, "{names:?}");
     for name in names.into_iter().filter(|name| is_measured(name)) {
-        assert!(
-            scrape.types.contains_key(name.trim_end_matches("_bucket")),
-            "{name}"
-        );
+        assert!(scrape.types.contains_key(name.trim_end_matches("_bucket")), "{name}");
     }
 }
 
@@ -404,10 +346,7 @@ fn the_alert_on_the_feature_level_expects_the_newest() {
     let rules = include_str!("../../../deploy/prometheus/kelson.rules.yaml");
     let newest = kelson_storage::feature_level::FeatureLevel::MAX.number();
     let expression = format!("expr: kelson_cluster_feature_level < {newest}\n");
-    assert!(
-        rules.contains(&expression),
-        "KelsonFeatureLevelHeldBack needs {expression}"
-    );
+    assert!(rules.contains(&expression), "KelsonFeatureLevelHeldBack needs {expression}");
 }
 
 #[tokio::test]
@@ -415,23 +354,16 @@ async fn changes_to_auth_have_their_own_labels() {
     let cluster = Cluster::fresh(1, &[]).await;
     let mut auth = pb::auth_client::AuthClient::new(cluster.client(0).channel());
     for name in ["a", "b"] {
-        auth.role_add(pb::AuthRoleAddRequest { name: name.into() })
-            .await
-            .unwrap();
+        auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.unwrap();
     }
     let text = get(cluster.endpoint(0), "/metrics").await.1;
     for histogram in ["apply", "request"] {
         let name = format!("etcd_server_{histogram}_duration_seconds_count");
         let is_series = |line: &&str| line.starts_with(&name) && line.contains("\"AuthRoleAdd\"");
-        let counts = text
-            .lines()
-            .filter(is_series)
-            .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
+        let counts =
+            text.lines().filter(is_series).filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
         assert_eq!(counts.sum::<u64>(), 2, "{histogram}");
     }
-    let version = format!(
-        "kelson_build_info{{version=\"{}\",commit=",
-        env!("CARGO_PKG_VERSION")
-    );
+    let version = format!("kelson_build_info{{version=\"{}\",commit=", env!("CARGO_PKG_VERSION"));
     assert_eq!(text.contains(&version), crate::api::differences::is_kelson());
 }

@@ -38,11 +38,7 @@ async fn bounds_select_what_they_say() {
         ("d", "e", &[]),
     ];
     for (key, range_end, expected) in cases {
-        assert_eq!(
-            keys_of(&client, between(key, range_end)).await,
-            *expected,
-            "[{key:?}, {range_end:?})"
-        );
+        assert_eq!(keys_of(&client, between(key, range_end)).await, *expected, "[{key:?}, {range_end:?})");
     }
 }
 
@@ -54,26 +50,11 @@ async fn limit_cuts_the_pairs_but_not_the_count() {
         client.put(key, "").await;
     }
     // (limit, pairs, more)
-    for (limit, pairs, more) in [
-        (0, 3, false),
-        (-1, 3, false),
-        (1, 1, true),
-        (2, 2, true),
-        (3, 3, false),
-        (4, 3, false),
-    ] {
-        let reply = client
-            .range(pb::RangeRequest {
-                limit,
-                ..everything()
-            })
-            .await
-            .expect("range succeeds");
-        assert_eq!(
-            (reply.kvs.len(), reply.count, reply.more),
-            (pairs, 3, more),
-            "limit {limit}"
-        );
+    for (limit, pairs, more) in
+        [(0, 3, false), (-1, 3, false), (1, 1, true), (2, 2, true), (3, 3, false), (4, 3, false)]
+    {
+        let reply = client.range(pb::RangeRequest { limit, ..everything() }).await.expect("range succeeds");
+        assert_eq!((reply.kvs.len(), reply.count, reply.more), (pairs, 3, more), "limit {limit}");
     }
     let reply = client.range(between("x", "z")).await.expect("range succeeds");
     assert_eq!((reply.kvs.len(), reply.count, reply.more), (0, 0, false));
@@ -86,12 +67,7 @@ async fn count_only_returns_no_pairs_whatever_else_is_asked() {
     for key in ["a", "b", "c"] {
         client.put(key, "").await;
     }
-    let request = pb::RangeRequest {
-        count_only: true,
-        limit: 1,
-        min_mod_revision: i64::MAX,
-        ..everything()
-    };
+    let request = pb::RangeRequest { count_only: true, limit: 1, min_mod_revision: i64::MAX, ..everything() };
     let reply = client.range(request).await.expect("range succeeds");
     assert_eq!((reply.kvs.len(), reply.count, reply.more), (0, 3, false));
 }
@@ -102,40 +78,21 @@ async fn keys_only_blanks_only_the_value() {
     let client = cluster.client(0);
     let lease = client.grant(600).await;
     let revision = client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put("k", "v")
-        })
+        .put_request(pb::PutRequest { lease, ..put("k", "v") })
         .await
         .expect("put succeeds")
         .header
         .expect("header")
         .revision;
-    let reply = client
-        .range(pb::RangeRequest {
-            keys_only: true,
-            ..single("k")
-        })
-        .await
-        .expect("range succeeds");
+    let reply =
+        client.range(pb::RangeRequest { keys_only: true, ..single("k") }).await.expect("range succeeds");
     let pair = &kv_pairs(&reply.kvs)[0];
-    assert_eq!(
-        (pair.create_revision, pair.mod_revision, pair.version),
-        (revision, revision, 1)
-    );
-    let expected = if Difference::KeysOnlyHasLeases.applies() {
-        lease
-    } else {
-        0
-    };
+    assert_eq!((pair.create_revision, pair.mod_revision, pair.version), (revision, revision, 1));
+    let expected = if Difference::KeysOnlyHasLeases.applies() { lease } else { 0 };
     assert_eq!((pair.value.len(), pair.lease), (0, expected));
 
     client.put("k", "without a lease").await;
-    let past = pb::RangeRequest {
-        keys_only: true,
-        revision,
-        ..everything()
-    };
+    let past = pb::RangeRequest { keys_only: true, revision, ..everything() };
     assert_eq!(client.range(past).await.expect("range succeeds").kvs, reply.kvs);
 }
 
@@ -172,32 +129,14 @@ async fn orders_sort_by_their_target() {
         (None, Value, &["a", "c", "b"]),
     ];
     for &(order, target, expected) in cases {
-        let request = pb::RangeRequest {
-            sort_order: order.into(),
-            sort_target: target.into(),
-            ..everything()
-        };
-        assert_eq!(
-            keys_of(&client, request.clone()).await,
-            expected,
-            "{order:?} {target:?}"
-        );
-        let keys_only = pb::RangeRequest {
-            keys_only: true,
-            ..request.clone()
-        };
-        assert_eq!(
-            keys_of(&client, keys_only).await,
-            expected,
-            "{order:?} {target:?} keys only"
-        );
+        let request =
+            pb::RangeRequest { sort_order: order.into(), sort_target: target.into(), ..everything() };
+        assert_eq!(keys_of(&client, request.clone()).await, expected, "{order:?} {target:?}");
+        let keys_only = pb::RangeRequest { keys_only: true, ..request.clone() };
+        assert_eq!(keys_of(&client, keys_only).await, expected, "{order:?} {target:?} keys only");
         if order != None || target == Key {
             let first = pb::RangeRequest { limit: 2, ..request };
-            assert_eq!(
-                keys_of(&client, first).await,
-                expected[..2],
-                "{order:?} {target:?} limit 2"
-            );
+            assert_eq!(keys_of(&client, first).await, expected[..2], "{order:?} {target:?} limit 2");
         }
     }
 }
@@ -210,11 +149,7 @@ async fn no_order_with_a_target_sorts_only_the_first_keys_past_the_limit() {
         client.put(key, value).await;
     }
     // The scan ends after limit + 1 keys in key order: "d", the smallest value, is never seen.
-    let request = pb::RangeRequest {
-        limit: 2,
-        sort_target: SortTarget::Value.into(),
-        ..everything()
-    };
+    let request = pb::RangeRequest { limit: 2, sort_target: SortTarget::Value.into(), ..everything() };
     let reply = client.range(request).await.expect("range succeeds");
     assert_eq!(keys(&reply), ["c", "b"]);
     assert_eq!((reply.count, reply.more), (4, true));
@@ -247,57 +182,13 @@ async fn revision_filters_keep_what_lies_between() {
     let a_again = client.put("a", "").await;
     let base = everything();
     let cases: &[(pb::RangeRequest, &[&str])] = &[
-        (
-            pb::RangeRequest {
-                min_mod_revision: c,
-                ..base.clone()
-            },
-            &["a", "c"],
-        ),
-        (
-            pb::RangeRequest {
-                max_mod_revision: b,
-                ..base.clone()
-            },
-            &["b"],
-        ),
-        (
-            pb::RangeRequest {
-                min_mod_revision: b,
-                max_mod_revision: c,
-                ..base.clone()
-            },
-            &["b", "c"],
-        ),
-        (
-            pb::RangeRequest {
-                min_create_revision: b,
-                ..base.clone()
-            },
-            &["b", "c"],
-        ),
-        (
-            pb::RangeRequest {
-                max_create_revision: a,
-                ..base.clone()
-            },
-            &["a"],
-        ),
-        (
-            pb::RangeRequest {
-                max_create_revision: a,
-                min_mod_revision: a_again,
-                ..base.clone()
-            },
-            &["a"],
-        ),
-        (
-            pb::RangeRequest {
-                min_mod_revision: a_again + 1,
-                ..base.clone()
-            },
-            &[],
-        ),
+        (pb::RangeRequest { min_mod_revision: c, ..base.clone() }, &["a", "c"]),
+        (pb::RangeRequest { max_mod_revision: b, ..base.clone() }, &["b"]),
+        (pb::RangeRequest { min_mod_revision: b, max_mod_revision: c, ..base.clone() }, &["b", "c"]),
+        (pb::RangeRequest { min_create_revision: b, ..base.clone() }, &["b", "c"]),
+        (pb::RangeRequest { max_create_revision: a, ..base.clone() }, &["a"]),
+        (pb::RangeRequest { max_create_revision: a, min_mod_revision: a_again, ..base.clone() }, &["a"]),
+        (pb::RangeRequest { min_mod_revision: a_again + 1, ..base.clone() }, &[]),
     ];
     for (request, expected) in cases {
         let reply = client.range(request.clone()).await.expect("range succeeds");
@@ -305,16 +196,9 @@ async fn revision_filters_keep_what_lies_between() {
         assert_eq!(reply.count, 3, "the count ignores filters");
         assert!(!reply.more);
     }
-    let limited = pb::RangeRequest {
-        min_mod_revision: c,
-        limit: 1,
-        ..base
-    };
+    let limited = pb::RangeRequest { min_mod_revision: c, limit: 1, ..base };
     let reply = client.range(limited).await.expect("range succeeds");
-    assert_eq!(
-        (keys(&reply), reply.more, reply.count),
-        (vec!["a".to_owned()], true, 3)
-    );
+    assert_eq!((keys(&reply), reply.more, reply.count), (vec!["a".to_owned()], true, 3));
 }
 
 #[tokio::test]
@@ -326,35 +210,17 @@ async fn a_read_of_the_past_shows_the_past_and_the_newest_revision_in_the_header
     let deleted = client.delete("k").await;
     client.put("k", "3").await;
     let newest = client.put("other", "").await;
-    let read = |revision| {
-        client.range(pb::RangeRequest {
-            revision,
-            ..single("k")
-        })
-    };
-    for (revision, value, version) in [
-        (first, "1", 1),
-        (first + 1, "2", 2),
-        (newest, "3", 1),
-        (-1, "3", 1),
-    ] {
+    let read = |revision| client.range(pb::RangeRequest { revision, ..single("k") });
+    for (revision, value, version) in [(first, "1", 1), (first + 1, "2", 2), (newest, "3", 1), (-1, "3", 1)] {
         let reply = read(revision).await.expect("range succeeds");
         let pair = &kv_pairs(&reply.kvs)[0];
-        assert_eq!(
-            (text(&pair.value), pair.version),
-            (value.into(), version),
-            "at {revision}"
-        );
+        assert_eq!((text(&pair.value), pair.version), (value.into(), version), "at {revision}");
         assert_eq!(reply.header.expect("header").revision, newest);
     }
     let reply = read(deleted).await.expect("range succeeds");
     assert_eq!((reply.kvs.len(), reply.count), (0, 0));
     let future = read(newest + 1).await;
-    assert_refused(
-        future,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision is a future revision",
-    );
+    assert_refused(future, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 }
 
 #[tokio::test]
@@ -365,16 +231,9 @@ async fn a_count_in_the_past_is_the_count_of_then() {
     let two = client.put("b", "").await;
     client.put("c", "").await;
     client.delete("a").await;
-    let request = pb::RangeRequest {
-        revision: two,
-        limit: 1,
-        ..everything()
-    };
+    let request = pb::RangeRequest { revision: two, limit: 1, ..everything() };
     let reply = client.range(request).await.expect("range succeeds");
-    assert_eq!(
-        (keys(&reply), reply.count, reply.more),
-        (vec!["a".to_owned()], 2, true)
-    );
+    assert_eq!((keys(&reply), reply.count, reply.more), (vec!["a".to_owned()], 2, true));
 }
 
 #[tokio::test]
@@ -386,26 +245,11 @@ async fn compaction_hides_what_is_older_and_nothing_else() {
     let newest = client.put("k", "3").await;
     let reply = client.compact(kept).await.expect("compaction succeeds");
     assert_eq!(reply.header.expect("header").revision, newest);
-    let read = |revision| {
-        client.range(pb::RangeRequest {
-            revision,
-            ..single("k")
-        })
-    };
+    let read = |revision| client.range(pb::RangeRequest { revision, ..single("k") });
     let refused = read(old).await;
-    assert_refused(
-        refused,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision has been compacted",
-    );
-    assert_eq!(
-        kv_pairs(&read(kept).await.expect("the compact revision is readable").kvs)[0].value,
-        "2"
-    );
-    assert_eq!(
-        kv_pairs(&read(0).await.expect("range succeeds").kvs)[0].value,
-        "3"
-    );
+    assert_refused(refused, Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(kv_pairs(&read(kept).await.expect("the compact revision is readable").kvs)[0].value, "2");
+    assert_eq!(kv_pairs(&read(0).await.expect("range succeeds").kvs)[0].value, "3");
 }
 
 #[tokio::test]
@@ -448,23 +292,11 @@ async fn physical_compaction_answers_like_any_other() {
         client.put("k", "v").await;
     }
     let revision = client.revision().await;
-    let request = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    let reply = client
-        .kv()
-        .compact(request)
-        .await
-        .expect("compaction succeeds")
-        .into_inner();
+    let request = pb::CompactionRequest { revision, physical: true };
+    let reply = client.kv().compact(request).await.expect("compaction succeeds").into_inner();
     assert_eq!(reply.header.expect("header").revision, revision);
     let again = client.kv().compact(request).await;
-    assert_refused(
-        again,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision has been compacted",
-    );
+    assert_refused(again, Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 }
 
 #[tokio::test]
@@ -489,15 +321,8 @@ async fn a_serializable_read_is_answered_without_a_quorum() {
     assert!(cluster.client(2).get("k").await.is_some());
     cluster.kill(0);
     cluster.kill(1);
-    let request = pb::RangeRequest {
-        serializable: true,
-        ..single("k")
-    };
-    let reply = cluster
-        .client(2)
-        .range(request)
-        .await
-        .expect("the local store answers");
+    let request = pb::RangeRequest { serializable: true, ..single("k") };
+    let reply = cluster.client(2).range(request).await.expect("the local store answers");
     assert_eq!(kv_pairs(&reply.kvs)[0].value, "v");
 }
 
@@ -518,11 +343,7 @@ async fn many_pairs_come_back_whole_and_in_order() {
     let stored = keys(&reply);
     assert_eq!(stored.len(), PAIRS);
     assert!(stored.is_sorted());
-    assert!(
-        kv_pairs(&reply.kvs)
-            .iter()
-            .all(|pair| pair.value == bytes(&"v".repeat(1000)))
-    );
+    assert!(kv_pairs(&reply.kvs).iter().all(|pair| pair.value == bytes(&"v".repeat(1000))));
 }
 
 /// Long answers are sent while they are read; where they end and what stands behind the pairs must come out
@@ -544,11 +365,7 @@ async fn long_answers_are_cut_counted_and_pinned_like_short_ones() {
     client.delete("000017").await;
     let revision = client.put("zzz", "").await;
     let read = async |limit: i64, revision: i64, key: &str| {
-        let request = pb::RangeRequest {
-            limit,
-            revision,
-            ..between(key, "z")
-        };
+        let request = pb::RangeRequest { limit, revision, ..between(key, "z") };
         client.range(request).await.expect("range succeeds")
     };
     for (limit, named, key, expected) in [
@@ -613,17 +430,11 @@ async fn a_list_that_has_begun_outlives_the_compaction_of_its_revision() {
     };
     for (named, old, new) in [(false, "a", "b"), (true, "c", "d")] {
         let revision = write_all(old).await;
-        let request = pb::RangeRequest {
-            revision: if named { revision } else { 0 },
-            ..everything()
-        };
+        let request = pb::RangeRequest { revision: if named { revision } else { 0 }, ..everything() };
         let mut list = begun_range(&cluster.client(0), request.clone()).await;
         let newest = write_all(new).await;
         client.compact(newest).await.expect("compaction succeeds");
-        let past = pb::RangeRequest {
-            revision,
-            ..single("000000")
-        };
+        let past = pb::RangeRequest { revision, ..single("000000") };
         assert_refused(
             client.range(past).await,
             Code::OutOfRange,
@@ -633,10 +444,7 @@ async fn a_list_that_has_begun_outlives_the_compaction_of_its_revision() {
         assert_eq!(reply.header.expect("header").revision, revision);
         assert_eq!((reply.count, reply.kvs.len()), (PAIRS as i64, PAIRS));
         let value = old.repeat(VALUE_BYTES);
-        assert!(
-            kv_pairs(&reply.kvs).iter().all(|pair| text(&pair.value) == value),
-            "named: {named}"
-        );
+        assert!(kv_pairs(&reply.kvs).iter().all(|pair| text(&pair.value) == value), "named: {named}");
         assert!(list.message().await.expect("the list ends").is_none());
     }
 }

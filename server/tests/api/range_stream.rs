@@ -20,9 +20,8 @@ async fn pieces(client: &Client, request: pb::RangeRequest) -> Result<Vec<pb::Ra
 }
 
 async fn fill(client: &Client, pairs: usize) {
-    let puts = (0..pairs)
-        .map(|n| pb::request_op::Request::RequestPut(put(&format!("{n:04}"), "v")))
-        .collect();
+    let puts =
+        (0..pairs).map(|n| pb::request_op::Request::RequestPut(put(&format!("{n:04}"), "v"))).collect();
     client.run(puts).await.expect("txn succeeds");
 }
 
@@ -31,31 +30,11 @@ async fn the_pieces_make_up_the_unary_reply() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     fill(&client, 100).await;
-    let limited = pb::RangeRequest {
-        limit: 42,
-        ..everything()
-    };
-    let counted = pb::RangeRequest {
-        count_only: true,
-        ..everything()
-    };
-    let keys_only = pb::RangeRequest {
-        keys_only: true,
-        ..everything()
-    };
-    let ascending = pb::RangeRequest {
-        sort_order: SortOrder::Ascend.into(),
-        ..everything()
-    };
-    for request in [
-        everything(),
-        limited,
-        counted,
-        keys_only,
-        ascending,
-        single("0007"),
-        single("absent"),
-    ] {
+    let limited = pb::RangeRequest { limit: 42, ..everything() };
+    let counted = pb::RangeRequest { count_only: true, ..everything() };
+    let keys_only = pb::RangeRequest { keys_only: true, ..everything() };
+    let ascending = pb::RangeRequest { sort_order: SortOrder::Ascend.into(), ..everything() };
+    for request in [everything(), limited, counted, keys_only, ascending, single("0007"), single("absent")] {
         let whole = client.range(request.clone()).await.expect("range succeeds");
         let pieces = pieces(&client, request.clone()).await.expect("range succeeds");
         let (last, others) = pieces.split_last().expect("there is a piece");
@@ -96,10 +75,7 @@ async fn large_values_behind_small_ones_come_in_short_pieces() {
     }
     for n in 0..60 {
         let value = vec![b'v'; LARGE];
-        let large = pb::PutRequest {
-            value: value.into(),
-            ..put(&format!("large {n:02}"), "")
-        };
+        let large = pb::PutRequest { value: value.into(), ..put(&format!("large {n:02}"), "") };
         client.kv().put(large).await.expect("put succeeds");
     }
     let pieces = pieces(&client, everything()).await.expect("range succeeds");
@@ -109,9 +85,7 @@ async fn large_values_behind_small_ones_come_in_short_pieces() {
     let kvs: Vec<_> = pieces.iter().flat_map(|piece| piece.kvs.clone()).collect();
     assert_eq!(kvs, whole.kvs);
     if crate::api::differences::is_kelson() {
-        let longest = pieces
-            .iter()
-            .map(|piece| piece.kvs.iter().map(|kv| kv.len()).sum::<usize>());
+        let longest = pieces.iter().map(|piece| piece.kvs.iter().map(|kv| kv.len()).sum::<usize>());
         assert!(longest.max() <= Some(4 * 1024 * 1024));
     }
 }
@@ -122,10 +96,7 @@ async fn orders_and_filters_are_refused() {
     let client = cluster.client(0);
     let orders = "RangeStream does not support custom sort orders";
     let filters = "RangeStream does not support revision filters";
-    let descending = pb::RangeRequest {
-        sort_order: SortOrder::Descend.into(),
-        ..everything()
-    };
+    let descending = pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..everything() };
     assert_refused(pieces(&client, descending).await, Code::Unimplemented, orders);
     let by_value = pb::RangeRequest {
         sort_order: SortOrder::Ascend.into(),
@@ -133,10 +104,7 @@ async fn orders_and_filters_are_refused() {
         ..everything()
     };
     assert_refused(pieces(&client, by_value).await, Code::Unimplemented, orders);
-    let filtered = pb::RangeRequest {
-        min_mod_revision: 1,
-        ..everything()
-    };
+    let filtered = pb::RangeRequest { min_mod_revision: 1, ..everything() };
     assert_refused(pieces(&client, filtered).await, Code::Unimplemented, filters);
 }
 
@@ -146,16 +114,9 @@ async fn refusals_are_those_of_range() {
     let client = cluster.client(0);
     let refused = pieces(&client, single("")).await;
     assert_refused(refused, Code::InvalidArgument, "etcdserver: key is not provided");
-    let future = pb::RangeRequest {
-        revision: i64::MAX,
-        ..everything()
-    };
+    let future = pb::RangeRequest { revision: i64::MAX, ..everything() };
     let refused = pieces(&client, future).await;
-    assert_refused(
-        refused,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision is a future revision",
-    );
+    assert_refused(refused, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 }
 
 #[tokio::test]
@@ -164,21 +125,11 @@ async fn a_sort_target_without_an_order_sorts_as_range_does() {
     let client = cluster.client(0);
     let is_whole = crate::api::differences::Difference::RangeStreamSortsAll.applies();
     for n in 0..if is_whole { 40 } else { 6 } {
-        client
-            .put(&format!("{n:02}"), &format!("{:02}", n * 17 % 23))
-            .await;
+        client.put(&format!("{n:02}"), &format!("{:02}", n * 17 % 23)).await;
     }
-    let by_value = pb::RangeRequest {
-        sort_target: SortTarget::Value.into(),
-        ..everything()
-    };
-    let streamed = pieces(&client, by_value.clone())
-        .await
-        .expect("the stream succeeds");
+    let by_value = pb::RangeRequest { sort_target: SortTarget::Value.into(), ..everything() };
+    let streamed = pieces(&client, by_value.clone()).await.expect("the stream succeeds");
     let streamed: Vec<_> = streamed.into_iter().flat_map(|piece| piece.kvs).collect();
     assert!(kelson_launcher::client::kv_pairs(&streamed).is_sorted_by_key(|pair| pair.value.clone()));
-    assert_eq!(
-        streamed,
-        client.range(by_value).await.expect("range succeeds").kvs
-    );
+    assert_eq!(streamed, client.range(by_value).await.expect("range succeeds").kvs);
 }

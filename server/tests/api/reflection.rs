@@ -20,28 +20,15 @@ async fn reflection_describes_the_api_with_etcds_types() {
         MessageRequest::FileContainingSymbol("v3lockpb.Lock.Unlock".into()),
         MessageRequest::FileByFilename("nothing.proto".into()),
     ]
-    .map(|request| ServerReflectionRequest {
-        host: String::new(),
-        message_request: Some(request),
-    });
+    .map(|request| ServerReflectionRequest { host: String::new(), message_request: Some(request) });
     let mut client = ServerReflectionClient::new(cluster.client(0).channel());
-    let stream = client
-        .server_reflection_info(futures::stream::iter(requests))
-        .await;
+    let stream = client.server_reflection_info(futures::stream::iter(requests)).await;
     if !Difference::Reflection.applies() {
-        assert_eq!(
-            stream.expect_err("etcd has no reflection").code(),
-            tonic::Code::Unimplemented
-        );
+        assert_eq!(stream.expect_err("etcd has no reflection").code(), tonic::Code::Unimplemented);
         return;
     }
-    let responses = stream
-        .expect("a stream")
-        .into_inner()
-        .map_ok(|response| response.message_response);
-    let responses: Vec<_> = in_time("the responses", responses.try_collect())
-        .await
-        .expect("no error");
+    let responses = stream.expect("a stream").into_inner().map_ok(|response| response.message_response);
+    let responses: Vec<_> = in_time("the responses", responses.try_collect()).await.expect("no error");
     let [
         Some(MessageResponse::ListServicesResponse(list)),
         Some(MessageResponse::FileDescriptorResponse(files)),
@@ -50,25 +37,14 @@ async fn reflection_describes_the_api_with_etcds_types() {
     else {
         panic!("{responses:?}");
     };
-    assert!(
-        list.service
-            .iter()
-            .any(|service| service.name == "etcdserverpb.KV")
-    );
+    assert!(list.service.iter().any(|service| service.name == "etcdserverpb.KV"));
     assert_eq!(error.error_code, tonic::Code::NotFound as i32);
 
     let files = files.file_descriptor_proto.iter();
-    let files: Vec<_> = files
-        .map(|file| FileDescriptorProto::decode(&file[..]).expect("a descriptor"))
-        .collect();
+    let files: Vec<_> =
+        files.map(|file| FileDescriptorProto::decode(&file[..]).expect("a descriptor")).collect();
     let names: Vec<_> = files.iter().map(FileDescriptorProto::name).collect();
     assert_eq!(names, ["v3lock.proto", "rpc.proto", "auth.proto", "kv.proto"]);
-    let range = files[1]
-        .message_type
-        .iter()
-        .find(|message| message.name() == "RangeResponse");
-    assert_eq!(
-        range.expect("it is declared").field[1].type_name(),
-        ".mvccpb.KeyValue"
-    );
+    let range = files[1].message_type.iter().find(|message| message.name() == "RangeResponse");
+    assert_eq!(range.expect("it is declared").field[1].type_name(), ".mvccpb.KeyValue");
 }

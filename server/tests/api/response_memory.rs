@@ -46,18 +46,11 @@ fn all() -> pb::RangeRequest {
 }
 
 fn sorted(target: SortTarget, order: SortOrder) -> pb::RangeRequest {
-    pb::RangeRequest {
-        sort_target: target.into(),
-        sort_order: order.into(),
-        ..all()
-    }
+    pb::RangeRequest { sort_target: target.into(), sort_order: order.into(), ..all() }
 }
 
 fn txn(operations: impl IntoIterator<Item = Op>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success: operations.into_iter().map(request_op).collect(),
-        ..Default::default()
-    }
+    pb::TxnRequest { success: operations.into_iter().map(request_op).collect(), ..Default::default() }
 }
 
 /// A transaction of `ranges` reads of all keys and a put of `key`.
@@ -67,10 +60,7 @@ fn reads_and_put(ranges: usize, key: &str) -> pb::TxnRequest {
 }
 
 fn delete_with_previous() -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        prev_kv: true,
-        ..delete_between("k/", "k0")
-    }
+    pb::DeleteRangeRequest { prev_kv: true, ..delete_between("k/", "k0") }
 }
 
 /// Sends `request` on a connection of its own and returns once the response has begun, without reading it.
@@ -97,10 +87,7 @@ async fn wait_for_metric(cluster: &Cluster, name: &str, value: u64) {
 }
 
 fn peak(cluster: &Cluster, member: usize) -> u64 {
-    cluster[member]
-        .process()
-        .and_then(Process::peak_resident_bytes)
-        .expect("the member runs")
+    cluster[member].process().and_then(Process::peak_resident_bytes).expect("the member runs")
 }
 
 /// Compares without printing megabytes of values.
@@ -115,11 +102,8 @@ fn assert_pairs(encoded: &[Bytes], expected: &[KeyValue]) {
 #[tokio::test]
 async fn long_sorted_and_past_ranges_have_the_right_records() {
     // With Kelson's smallest budget a sort by value takes several passes.
-    let flags: &[&str] = if Difference::BoundedMemory.applies() {
-        &["--response-memory-bytes=16777216"]
-    } else {
-        &[]
-    };
+    let flags: &[&str] =
+        if Difference::BoundedMemory.applies() { &["--response-memory-bytes=16777216"] } else { &[] };
     let cluster = Cluster::fresh(1, flags).await;
     let client = cluster.client(0);
     let revision = fill(&client, 40).await;
@@ -134,29 +118,18 @@ async fn long_sorted_and_past_ranges_have_the_right_records() {
     let orders: [(SortTarget, SortOrder, Order); 5] = [
         (SortTarget::Key, SortOrder::None, |a, b| a.key.cmp(&b.key)),
         (SortTarget::Key, SortOrder::Descend, |a, b| b.key.cmp(&a.key)),
-        (SortTarget::Mod, SortOrder::Descend, |a, b| {
-            b.mod_revision.cmp(&a.mod_revision)
-        }),
+        (SortTarget::Mod, SortOrder::Descend, |a, b| b.mod_revision.cmp(&a.mod_revision)),
         (SortTarget::Value, SortOrder::Ascend, |a, b| a.value.cmp(&b.value)),
-        (SortTarget::Value, SortOrder::Descend, |a, b| {
-            b.value.cmp(&a.value)
-        }),
+        (SortTarget::Value, SortOrder::Descend, |a, b| b.value.cmp(&a.value)),
     ];
     for (target, order, compare) in orders {
         then.sort_by(compare);
         for (limit, returned) in [(0, 40), (25, 25)] {
-            let request = pb::RangeRequest {
-                revision,
-                limit,
-                ..sorted(target, order)
-            };
+            let request = pb::RangeRequest { revision, limit, ..sorted(target, order) };
             let response = client.range(request.clone()).await.expect("range succeeds");
             assert_pairs(&response.kvs, &then[..returned]);
             assert_eq!((response.count, response.more), (40, limit > 0));
-            let mut in_txn = client
-                .run(vec![Op::RequestRange(request)])
-                .await
-                .expect("txn succeeds");
+            let mut in_txn = client.run(vec![Op::RequestRange(request)]).await.expect("txn succeeds");
             let Some(Done::ResponseRange(in_txn)) = in_txn.responses.remove(0).response else {
                 panic!("a range");
             };
@@ -172,14 +145,8 @@ async fn a_long_write_response_shows_each_operation_the_writes_before_it() {
     let client = cluster.client(0);
     let revision = fill(&client, 20).await;
     let before = kv_pairs(&client.range(all()).await.expect("range succeeds").kvs);
-    let replace = pb::PutRequest {
-        prev_kv: true,
-        ..put("k/0000", "replaced")
-    };
-    let delete = pb::DeleteRangeRequest {
-        prev_kv: true,
-        ..delete_between("k/0015", "k0")
-    };
+    let replace = pb::PutRequest { prev_kv: true, ..put("k/0000", "replaced") };
+    let delete = pb::DeleteRangeRequest { prev_kv: true, ..delete_between("k/0015", "k0") };
     let nested = txn([Op::RequestRange(all()), Op::RequestDeleteRange(delete)]);
     let operations = vec![
         Op::RequestRange(all()),
@@ -191,10 +158,7 @@ async fn a_long_write_response_shows_each_operation_the_writes_before_it() {
     ];
     let response = client.run(operations).await.expect("txn succeeds");
     let done = |txn: &pb::TxnResponse| -> Vec<Done> {
-        txn.responses
-            .iter()
-            .filter_map(|op| op.response.clone())
-            .collect()
+        txn.responses.iter().filter_map(|op| op.response.clone()).collect()
     };
     let [
         Done::ResponseRange(first),
@@ -220,19 +184,13 @@ async fn a_long_write_response_shows_each_operation_the_writes_before_it() {
     assert_pairs(&one.kvs, &after[..1]);
     assert_pairs(&last.kvs, &after[..15]);
     assert_pairs(&past.kvs, &before);
-    assert_eq!(
-        (first.count, deleted.deleted, last.count, past.count),
-        (20, 5, 15, 20)
-    );
+    assert_eq!((first.count, deleted.deleted, last.count, past.count), (20, 5, 15, 20));
     let revisions = [first, middle].map(|range| range.header.expect("header").revision);
     assert_eq!(revisions, [revision, revision + 1]);
 
     client.put("large", &"v".repeat(1_200_000)).await;
     let large = client.get("large").await;
-    let replace = pb::PutRequest {
-        prev_kv: true,
-        ..put("large", "")
-    };
+    let replace = pb::PutRequest { prev_kv: true, ..put("large", "") };
     let replaced = client.put_request(replace).await.expect("put succeeds");
     assert!(large.is_some() && pair(&replaced.prev_kv) == large);
 }
@@ -270,10 +228,7 @@ async fn the_ranges_of_a_write_take_little_memory_on_any_member_and_at_replay() 
         for (member, before) in before.into_iter().enumerate() {
             assert!(cluster.client(member).get("marker").await.is_some());
             let grown = peak(&cluster, member).saturating_sub(before) / MIB;
-            assert!(
-                grown < 100,
-                "member {member} grew by {grown} MiB; restarted: {has_restarted}"
-            );
+            assert!(grown < 100, "member {member} grew by {grown} MiB; restarted: {has_restarted}");
         }
         if !has_restarted {
             (0..3).for_each(|member| cluster.kill(member));
@@ -307,10 +262,7 @@ async fn unread_responses_of_every_kind_stay_within_the_budget_until_their_clien
     }
     responses.push(ignored(&cluster, "/etcdserverpb.KV/DeleteRange", delete_with_previous()).await);
     let in_use = cluster[0].metric(IN_USE).await;
-    assert!(
-        (50 * MIB..=BUDGET).contains(&in_use),
-        "{in_use} bytes are reserved"
-    );
+    assert!((50 * MIB..=BUDGET).contains(&in_use), "{in_use} bytes are reserved");
     let grown = peak(&cluster, 0) - before;
     assert!(grown < BUDGET, "the member grew by {} MiB", grown / MIB);
     drop(responses);
@@ -345,10 +297,7 @@ async fn an_exhausted_budget_queues_then_refuses_before_writing_and_spares_small
     let others = async {
         wait_for_metric(&cluster, WAITING, 4).await;
         assert!(client.get("k/0000").await.is_some());
-        let small = vec![
-            Op::RequestRange(single("k/0000")),
-            Op::RequestPut(put("small", "")),
-        ];
+        let small = vec![Op::RequestRange(single("k/0000")), Op::RequestPut(put("small", ""))];
         client.run(small).await.expect("a small transaction succeeds");
     };
     let (written, deleted, streamed, keys, ()) = tokio::join!(
@@ -358,12 +307,7 @@ async fn an_exhausted_budget_queues_then_refuses_before_writing_and_spares_small
         client.time_to_live(lease),
         others
     );
-    for refused in [
-        written.map(drop),
-        deleted.map(drop),
-        streamed.map(drop),
-        keys.map(drop),
-    ] {
+    for refused in [written.map(drop), deleted.map(drop), streamed.map(drop), keys.map(drop)] {
         assert_refused(refused, Code::ResourceExhausted, EXHAUSTED);
     }
     assert_eq!(cluster[0].metric("kelson_response_memory_refused_total").await, 5);
@@ -373,11 +317,8 @@ async fn an_exhausted_budget_queues_then_refuses_before_writing_and_spares_small
         wait_for_metric(&cluster, WAITING, 2).await;
         drop(responses);
     };
-    let (written, keys, ()) = tokio::join!(
-        client.txn(reads_and_put(1, "marker")),
-        client.time_to_live(lease),
-        leaving
-    );
+    let (written, keys, ()) =
+        tokio::join!(client.txn(reads_and_put(1, "marker")), client.time_to_live(lease), leaving);
     assert_eq!(written.expect("the queued write is served").responses.len(), 2);
     assert_eq!(keys.expect("the queued read is served").keys.len(), 20);
 }
@@ -415,18 +356,12 @@ async fn an_error_tells_whether_a_write_with_a_response_above_2_gib_was_applied(
 
     // With a comparison, the size of the response is known only after apply.
     let conditional = pb::TxnRequest {
-        compare: vec![pb::Compare {
-            key: bytes("marker"),
-            ..Default::default()
-        }],
+        compare: vec![pb::Compare { key: bytes("marker"), ..Default::default() }],
         ..reads_and_put(127, "marker")
     };
     let failed = client.txn(conditional).await.map(drop).expect_err("too long");
     assert_eq!(failed.code(), Code::Unknown);
-    assert!(
-        failed.message().starts_with("etcdserver: request was applied"),
-        "{failed}"
-    );
+    assert!(failed.message().starts_with("etcdserver: request was applied"), "{failed}");
     assert!(client.get("marker").await.is_some());
 }
 
@@ -443,38 +378,22 @@ async fn unread_watch_streams_share_the_events_of_a_large_revision() {
         prev_kv: true,
         ..Default::default()
     };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let request =
+        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
     let is_bounded = Difference::BoundedMemory.applies();
     let mut streams: Vec<Streaming<pb::WatchResponse>> = Vec::new();
     for _ in 0..if is_bounded { STREAMS } else { 1 } {
         let stream = unread(&cluster, "/etcdserverpb.Watch/Watch", request.clone());
         let mut stream: Streaming<pb::WatchResponse> = stream.await.expect("watch succeeds");
-        assert!(
-            stream
-                .message()
-                .await
-                .expect("it is open")
-                .expect("a response")
-                .created
-        );
+        assert!(stream.message().await.expect("it is open").expect("a response").created);
         streams.push(stream);
     }
     let peak_before = peak(&cluster, 0);
     let delete = client.delete_request(delete_between("k/", "k0"));
     delete.await.expect("delete succeeds");
-    let response = streams[0]
-        .message()
-        .await
-        .expect("it is open")
-        .expect("a response");
+    let response = streams[0].message().await.expect("it is open").expect("a response");
     let decode = |event: &Bytes| kelson_proto::mvccpb::Event::decode(event.clone()).expect("an event");
-    let previous: Vec<_> = response
-        .events
-        .iter()
-        .filter_map(|event| decode(event).prev_kv)
-        .collect();
+    let previous: Vec<_> = response.events.iter().filter_map(|event| decode(event).prev_kv).collect();
     assert!(previous == before);
     let grown = (peak(&cluster, 0) - peak_before) / MIB;
     assert!(!is_bounded || grown < 200, "the member grew by {grown} MiB");

@@ -33,18 +33,11 @@ pub fn compare(key: &str, result: CompareResult, operand: TargetUnion) -> pb::Co
 /// A transaction of `compare`, then one of two lists.
 pub fn txn(compare: Vec<pb::Compare>, success: Vec<Op>, failure: Vec<Op>) -> pb::TxnRequest {
     let ops = |list: Vec<Op>| list.into_iter().map(request_op).collect();
-    pb::TxnRequest {
-        compare,
-        success: ops(success),
-        failure: ops(failure),
-    }
+    pb::TxnRequest { compare, success: ops(success), failure: ops(failure) }
 }
 
 async fn holds(client: &Client, compare: pb::Compare) -> bool {
-    let request = pb::TxnRequest {
-        compare: vec![compare],
-        ..Default::default()
-    };
+    let request = pb::TxnRequest { compare: vec![compare], ..Default::default() };
     client.txn(request).await.expect("txn succeeds").succeeded
 }
 
@@ -53,18 +46,12 @@ fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
 }
 
 fn answers(reply: pb::TxnResponse) -> Vec<Answer> {
-    reply
-        .responses
-        .into_iter()
-        .map(|op| op.response.expect("every operation has an answer"))
-        .collect()
+    reply.responses.into_iter().map(|op| op.response.expect("every operation has an answer")).collect()
 }
 
 /// The value a range operation found, if any.
 fn found(answer: &Answer) -> Option<String> {
-    let Answer::ResponseRange(range) = answer else {
-        panic!("a range answer expected: {answer:?}")
-    };
+    let Answer::ResponseRange(range) = answer else { panic!("a range answer expected: {answer:?}") };
     kv_pairs(&range.kvs).pop().map(|pair| text(&pair.value))
 }
 
@@ -74,18 +61,11 @@ async fn comparisons_of_a_present_key() {
     let client = cluster.client(0);
     let lease = client.grant(600).await;
     let created = client.put("k", "1").await;
-    let attached = pb::PutRequest {
-        lease,
-        ..put("k", "m")
-    };
+    let attached = pb::PutRequest { lease, ..put("k", "m") };
     let modified = revision(&client.put_request(attached).await.expect("put succeeds").header);
     // Each operand, the one below and the one above, where there is an order.
     let operands: [(TargetUnion, TargetUnion, TargetUnion); 4] = [
-        (
-            TargetUnion::Version(2),
-            TargetUnion::Version(1),
-            TargetUnion::Version(3),
-        ),
+        (TargetUnion::Version(2), TargetUnion::Version(1), TargetUnion::Version(3)),
         (
             TargetUnion::CreateRevision(created),
             TargetUnion::CreateRevision(created - 1),
@@ -96,11 +76,7 @@ async fn comparisons_of_a_present_key() {
             TargetUnion::ModRevision(modified - 1),
             TargetUnion::ModRevision(modified + 1),
         ),
-        (
-            TargetUnion::Value(bytes("m")),
-            TargetUnion::Value(bytes("ab")),
-            TargetUnion::Value(bytes("mm")),
-        ),
+        (TargetUnion::Value(bytes("m")), TargetUnion::Value(bytes("ab")), TargetUnion::Value(bytes("mm"))),
     ];
     for (same, below, above) in operands {
         for (result, operand, expected) in [
@@ -127,12 +103,9 @@ async fn comparisons_of_a_present_key() {
 async fn comparisons_of_an_absent_key_take_zero_except_for_values() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    for number in [
-        TargetUnion::Version,
-        TargetUnion::CreateRevision,
-        TargetUnion::ModRevision,
-        TargetUnion::Lease,
-    ] {
+    for number in
+        [TargetUnion::Version, TargetUnion::CreateRevision, TargetUnion::ModRevision, TargetUnion::Lease]
+    {
         for (result, operand, expected) in [
             (Equal, 0, true),
             (NotEqual, 0, false),
@@ -178,22 +151,10 @@ async fn odd_comparisons_are_accepted() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     client.put("k", "v").await;
-    let plain = pb::Compare {
-        key: bytes("k"),
-        ..Default::default()
-    };
+    let plain = pb::Compare { key: bytes("k"), ..Default::default() };
     // A missing operand counts as zero, and the version is 1.
     assert!(!holds(&client, plain.clone()).await);
-    assert!(
-        holds(
-            &client,
-            pb::Compare {
-                result: Greater.into(),
-                ..plain.clone()
-            }
-        )
-        .await
-    );
+    assert!(holds(&client, pb::Compare { result: Greater.into(), ..plain.clone() }).await);
     // So does one of another target.
     let mismatched = pb::Compare {
         target: CompareTarget::Version.into(),
@@ -202,27 +163,8 @@ async fn odd_comparisons_are_accepted() {
     };
     assert!(!holds(&client, mismatched).await);
     // An unknown target is equal to anything; an unknown result holds.
-    assert!(
-        holds(
-            &client,
-            pb::Compare {
-                target: 99,
-                ..plain.clone()
-            }
-        )
-        .await
-    );
-    assert!(
-        !holds(
-            &client,
-            pb::Compare {
-                target: 99,
-                result: Greater.into(),
-                ..plain.clone()
-            }
-        )
-        .await
-    );
+    assert!(holds(&client, pb::Compare { target: 99, ..plain.clone() }).await);
+    assert!(!holds(&client, pb::Compare { target: 99, result: Greater.into(), ..plain.clone() }).await);
     assert!(holds(&client, pb::Compare { result: 99, ..plain }).await);
 }
 
@@ -235,20 +177,8 @@ async fn every_comparison_must_hold_and_none_always_does() {
     let failing = compare("k", Equal, TargetUnion::Version(2));
     let of = |compare| txn(compare, vec![], vec![]);
     assert!(client.txn(of(vec![])).await.expect("txn succeeds").succeeded);
-    assert!(
-        client
-            .txn(of(vec![holding.clone(), holding.clone()]))
-            .await
-            .expect("txn succeeds")
-            .succeeded
-    );
-    assert!(
-        !client
-            .txn(of(vec![holding, failing]))
-            .await
-            .expect("txn succeeds")
-            .succeeded
-    );
+    assert!(client.txn(of(vec![holding.clone(), holding.clone()])).await.expect("txn succeeds").succeeded);
+    assert!(!client.txn(of(vec![holding, failing])).await.expect("txn succeeds").succeeded);
 }
 
 #[tokio::test]
@@ -284,10 +214,7 @@ async fn writes_of_a_txn_share_one_revision() {
     assert_eq!(revision(&reply.header), before + 1);
     for key in ["a", "b"] {
         let pair = client.get(key).await.expect("the key exists");
-        assert_eq!(
-            (pair.create_revision, pair.mod_revision, pair.version),
-            (before + 1, before + 1, 1)
-        );
+        assert_eq!((pair.create_revision, pair.mod_revision, pair.version), (before + 1, before + 1, 1));
     }
 }
 
@@ -299,15 +226,9 @@ async fn an_operation_sees_the_writes_before_it_and_its_header_says_so() {
     let ops = vec![
         Op::RequestRange(single("k")),
         Op::RequestDeleteRange(delete("absent")),
-        Op::RequestPut(pb::PutRequest {
-            prev_kv: true,
-            ..put("k", "new")
-        }),
+        Op::RequestPut(pb::PutRequest { prev_kv: true, ..put("k", "new") }),
         Op::RequestRange(single("k")),
-        Op::RequestDeleteRange(pb::DeleteRangeRequest {
-            prev_kv: true,
-            ..delete("absent")
-        }),
+        Op::RequestDeleteRange(pb::DeleteRangeRequest { prev_kv: true, ..delete("absent") }),
     ];
     let reply = client.run(ops).await.expect("txn succeeds");
     assert_eq!(revision(&reply.header), before + 1);
@@ -327,13 +248,9 @@ async fn an_operation_sees_the_writes_before_it_and_its_header_says_so() {
     let revisions: Vec<i64> = headers.iter().map(|header| header.revision - before).collect();
     assert_eq!(revisions, [0, 0, 1, 1, 1]);
     assert!(
-        headers
-            .iter()
-            .all(|header| (header.cluster_id, header.member_id, header.raft_term) == (0, 0, 0))
+        headers.iter().all(|header| (header.cluster_id, header.member_id, header.raft_term) == (0, 0, 0))
     );
-    let Answer::ResponsePut(put) = &answers[2] else {
-        panic!("a put answer expected")
-    };
+    let Answer::ResponsePut(put) = &answers[2] else { panic!("a put answer expected") };
     assert_eq!(text(&pair(&put.prev_kv).expect("there was a pair").value), "old");
 }
 
@@ -342,29 +259,15 @@ async fn a_txn_that_changes_nothing_keeps_the_revision() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let before = client.put("k", "v").await;
-    let reply = client
-        .txn(txn(vec![], vec![], vec![]))
-        .await
-        .expect("txn succeeds");
-    assert_eq!(
-        (reply.succeeded, revision(&reply.header), reply.responses.len()),
-        (true, before, 0)
-    );
-    let reply = client
-        .run(vec![Op::RequestDeleteRange(delete("absent"))])
-        .await
-        .expect("txn succeeds");
+    let reply = client.txn(txn(vec![], vec![], vec![])).await.expect("txn succeeds");
+    assert_eq!((reply.succeeded, revision(&reply.header), reply.responses.len()), (true, before, 0));
+    let reply = client.run(vec![Op::RequestDeleteRange(delete("absent"))]).await.expect("txn succeeds");
     assert_eq!(revision(&reply.header), before);
     // The branch that writes is not taken.
     let compare = vec![compare("k", Equal, TargetUnion::Version(7))];
-    let reply = client
-        .txn(txn(compare, vec![Op::RequestPut(put("k", "x"))], vec![]))
-        .await
-        .expect("txn succeeds");
-    assert_eq!(
-        (reply.succeeded, revision(&reply.header), reply.responses.len()),
-        (false, before, 0)
-    );
+    let reply =
+        client.txn(txn(compare, vec![Op::RequestPut(put("k", "x"))], vec![])).await.expect("txn succeeds");
+    assert_eq!((reply.succeeded, revision(&reply.header), reply.responses.len()), (false, before, 0));
     assert_eq!(client.revision().await, before);
 }
 
@@ -377,10 +280,7 @@ async fn a_read_only_txn_reads_one_state() {
     let newest = client.put("b", "3").await;
     let ops = vec![
         Op::RequestRange(single("a")),
-        Op::RequestRange(pb::RangeRequest {
-            revision: old,
-            ..single("a")
-        }),
+        Op::RequestRange(pb::RangeRequest { revision: old, ..single("a") }),
         Op::RequestRange(between("a", "z")),
     ];
     let reply = client.run(ops).await.expect("txn succeeds");
@@ -402,37 +302,22 @@ async fn nested_comparisons_see_the_state_before_the_txn() {
     );
     let ops = vec![Op::RequestPut(put("k", "v")), Op::RequestTxn(inner)];
     client.run(ops).await.expect("txn succeeds");
-    assert_eq!(
-        client.get("seen").await.expect("the key exists").value,
-        "state before"
-    );
+    assert_eq!(client.get("seen").await.expect("the key exists").value, "state before");
 }
 
 #[tokio::test]
 async fn nested_reads_see_outer_writes_and_nested_headers_are_empty() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    let inner = txn(
-        vec![],
-        vec![Op::RequestRange(single("k")), Op::RequestPut(put("inner", ""))],
-        vec![],
-    );
-    let ops = vec![
-        Op::RequestPut(put("k", "outer")),
-        Op::RequestTxn(inner),
-        Op::RequestRange(single("inner")),
-    ];
+    let inner = txn(vec![], vec![Op::RequestRange(single("k")), Op::RequestPut(put("inner", ""))], vec![]);
+    let ops =
+        vec![Op::RequestPut(put("k", "outer")), Op::RequestTxn(inner), Op::RequestRange(single("inner"))];
     let answers = answers(client.run(ops).await.expect("txn succeeds"));
-    let Answer::ResponseTxn(nested) = &answers[1] else {
-        panic!("a txn answer expected")
-    };
+    let Answer::ResponseTxn(nested) = &answers[1] else { panic!("a txn answer expected") };
     assert_eq!(nested.header, Some(pb::ResponseHeader::default()));
     assert!(nested.succeeded);
     assert_eq!(nested.responses.len(), 2);
-    let inner = nested.responses[0]
-        .response
-        .as_ref()
-        .expect("every operation has an answer");
+    let inner = nested.responses[0].response.as_ref().expect("every operation has an answer");
     assert_eq!(found(inner), Some("outer".into()));
     assert_eq!(found(&answers[2]), Some(String::new()));
 }
@@ -444,19 +329,10 @@ async fn nested_branches_are_chosen_at_every_depth() {
     client.put("k", "v").await;
     let absent = || vec![compare("absent", Greater, TargetUnion::Version(0))];
     let present = || vec![compare("k", Greater, TargetUnion::Version(0))];
-    let depth_two = txn(
-        absent(),
-        vec![Op::RequestPut(put("wrong", ""))],
-        vec![Op::RequestPut(put("right", "two"))],
-    );
-    let depth_one = txn(
-        present(),
-        vec![Op::RequestTxn(depth_two)],
-        vec![Op::RequestPut(put("wrong", ""))],
-    );
-    let reply = client
-        .txn(txn(absent(), vec![], vec![Op::RequestTxn(depth_one)]))
-        .await;
+    let depth_two =
+        txn(absent(), vec![Op::RequestPut(put("wrong", ""))], vec![Op::RequestPut(put("right", "two"))]);
+    let depth_one = txn(present(), vec![Op::RequestTxn(depth_two)], vec![Op::RequestPut(put("wrong", ""))]);
+    let reply = client.txn(txn(absent(), vec![], vec![Op::RequestTxn(depth_one)])).await;
     assert!(!reply.expect("txn succeeds").succeeded);
     assert_eq!(client.get("right").await.expect("the key exists").value, "two");
     assert_eq!(client.get("wrong").await, None);
@@ -492,17 +368,12 @@ async fn a_key_deleted_and_put_in_one_txn_starts_anew_or_ends() {
     let reply = client.run(ops).await.expect("txn succeeds");
     assert_eq!(revision(&reply.header), before + 1);
     let b = client.get("b").await.expect("the key exists");
-    assert_eq!(
-        (b.create_revision, b.mod_revision, b.version),
-        (before + 1, before + 1, 1)
-    );
+    assert_eq!((b.create_revision, b.mod_revision, b.version), (before + 1, before + 1, 1));
     // Nor is the delete of a later nested txn against the put of an earlier one.
     let put_c = txn(vec![], vec![Op::RequestPut(put("c", "v"))], vec![]);
     let delete_c = txn(vec![], vec![Op::RequestDeleteRange(delete("c"))], vec![]);
-    let reply = client
-        .run(vec![Op::RequestTxn(put_c), Op::RequestTxn(delete_c)])
-        .await
-        .expect("txn succeeds");
+    let reply =
+        client.run(vec![Op::RequestTxn(put_c), Op::RequestTxn(delete_c)]).await.expect("txn succeeds");
     assert_eq!(revision(&reply.header), before + 2);
     assert_eq!(client.get("c").await, None);
 }
@@ -512,14 +383,7 @@ async fn leases_are_attached_by_a_txn() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let lease = client.grant(600).await;
-    let ops = ["b", "a"]
-        .map(|key| {
-            Op::RequestPut(pb::PutRequest {
-                lease,
-                ..put(key, "")
-            })
-        })
-        .to_vec();
+    let ops = ["b", "a"].map(|key| Op::RequestPut(pb::PutRequest { lease, ..put(key, "") })).to_vec();
     client.run(ops).await.expect("txn succeeds");
     let mut attached = client.time_to_live(lease).await.expect("the lease exists").keys;
     attached.sort();

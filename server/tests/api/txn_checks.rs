@@ -31,10 +31,7 @@ fn delete_op(key: &str, range_end: &str) -> Op {
 
 /// Runs `ops` as the branch taken and as the other one; both are checked alike.
 async fn check(client: &Client, ops: Vec<Op>) -> [Result<pb::TxnResponse, Status>; 2] {
-    [
-        client.txn(txn(vec![], ops.clone(), vec![])).await,
-        client.txn(txn(vec![], vec![], ops)).await,
-    ]
+    [client.txn(txn(vec![], ops.clone(), vec![])).await, client.txn(txn(vec![], vec![], ops)).await]
 }
 
 #[tokio::test]
@@ -51,14 +48,8 @@ async fn one_list_may_not_write_a_key_twice() {
         vec![nested(vec![], vec![put_op("a")]), put_op("a")],
         vec![put_op("a"), nested(vec![delete_op("a", "")], vec![])],
         vec![delete_op("a", "c"), nested(vec![put_op("b")], vec![])],
-        vec![
-            nested(vec![delete_op("a", "")], vec![]),
-            nested(vec![put_op("a")], vec![]),
-        ],
-        vec![
-            nested(vec![put_op("a")], vec![]),
-            nested(vec![], vec![put_op("a")]),
-        ],
+        vec![nested(vec![delete_op("a", "")], vec![]), nested(vec![put_op("a")], vec![])],
+        vec![nested(vec![put_op("a")], vec![]), nested(vec![], vec![put_op("a")])],
         vec![nested(vec![put_op("a"), put_op("a")], vec![])],
     ];
     for ops in refused {
@@ -79,16 +70,9 @@ async fn lists_that_write_each_key_once_are_accepted() {
         vec![delete_op("a", "c"), delete_op("b", "d")],
         vec![put_op("c"), delete_op("a", "c")],
         vec![nested(vec![put_op("a")], vec![put_op("a")])],
-        vec![
-            nested(vec![put_op("a")], vec![]),
-            nested(vec![delete_op("a", "")], vec![]),
-        ],
+        vec![nested(vec![put_op("a")], vec![]), nested(vec![delete_op("a", "")], vec![])],
         vec![put_op("b"), delete_op("a", "\0")],
-        vec![
-            Op::RequestRange(single("a")),
-            put_op("a"),
-            Op::RequestRange(single("a")),
-        ],
+        vec![Op::RequestRange(single("a")), put_op("a"), Op::RequestRange(single("a"))],
         vec![put_op("a"), delete_op("b", "a")],
     ];
     for ops in accepted {
@@ -96,9 +80,7 @@ async fn lists_that_write_each_key_once_are_accepted() {
             assert!(result.is_ok(), "refused: {ops:?}: {result:?}");
         }
     }
-    let both = client
-        .txn(txn(vec![], vec![put_op("a")], vec![put_op("a")]))
-        .await;
+    let both = client.txn(txn(vec![], vec![put_op("a")], vec![put_op("a")])).await;
     both.expect("the branches are checked apart");
 }
 
@@ -116,35 +98,16 @@ async fn each_list_has_a_limit_of_its_own() {
         txn(vec![], vec![], reads(MAX_OPS + 1)),
         // What the outer txn uses is taken from what an inner one may.
         txn(vec![], vec![nested(reads(MAX_OPS), vec![])], vec![]),
-        txn(
-            vec![],
-            [reads(64), vec![nested(vec![], reads(64))]].concat(),
-            vec![],
-        ),
+        txn(vec![], [reads(64), vec![nested(vec![], reads(64))]].concat(), vec![]),
     ] {
         assert_refused(client.txn(request).await, Code::InvalidArgument, TOO_MANY);
     }
-    let fits = txn(
-        vec![],
-        vec![
-            nested(reads(MAX_OPS - 1), vec![]),
-            nested(reads(MAX_OPS - 2), vec![]),
-        ],
-        vec![],
-    );
+    let fits =
+        txn(vec![], vec![nested(reads(MAX_OPS - 1), vec![]), nested(reads(MAX_OPS - 2), vec![])], vec![]);
     client.txn(fits).await.expect_err("two operations leave 126");
-    let fits = txn(
-        vec![],
-        vec![
-            nested(reads(MAX_OPS - 2), vec![]),
-            nested(reads(MAX_OPS - 2), vec![]),
-        ],
-        vec![],
-    );
-    client
-        .txn(fits)
-        .await
-        .expect("siblings do not share what is left");
+    let fits =
+        txn(vec![], vec![nested(reads(MAX_OPS - 2), vec![]), nested(reads(MAX_OPS - 2), vec![])], vec![]);
+    client.txn(fits).await.expect("siblings do not share what is left");
 }
 
 #[tokio::test]
@@ -155,12 +118,7 @@ async fn a_failing_operation_undoes_the_whole_txn() {
     client.put("k", "2").await;
     let before = client.put("k", "3").await;
     client.compact(old + 1).await.expect("compaction succeeds");
-    let read_at = |revision| {
-        Op::RequestRange(pb::RangeRequest {
-            revision,
-            ..single("k")
-        })
-    };
+    let read_at = |revision| Op::RequestRange(pb::RangeRequest { revision, ..single("k") });
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     let future = "etcdserver: mvcc: required revision is a future revision";
     let lease = "etcdserver: requested lease not found";
@@ -169,27 +127,14 @@ async fn a_failing_operation_undoes_the_whole_txn() {
         (read_at(old), Code::OutOfRange, compacted),
         (read_at(-1), Code::OutOfRange, compacted),
         (read_at(before + 1), Code::OutOfRange, future),
+        (Op::RequestPut(pb::PutRequest { lease: 4711, ..put("x", "") }), Code::NotFound, lease),
         (
-            Op::RequestPut(pb::PutRequest {
-                lease: 4711,
-                ..put("x", "")
-            }),
-            Code::NotFound,
-            lease,
-        ),
-        (
-            Op::RequestPut(pb::PutRequest {
-                ignore_value: true,
-                ..put("x", "")
-            }),
+            Op::RequestPut(pb::PutRequest { ignore_value: true, ..put("x", "") }),
             Code::InvalidArgument,
             absent,
         ),
         (
-            Op::RequestPut(pb::PutRequest {
-                ignore_lease: true,
-                ..put("x", "")
-            }),
+            Op::RequestPut(pb::PutRequest { ignore_lease: true, ..put("x", "") }),
             Code::InvalidArgument,
             absent,
         ),
@@ -200,10 +145,7 @@ async fn a_failing_operation_undoes_the_whole_txn() {
         let inner = vec![nested(list.clone(), vec![])];
         assert_refused(client.run(inner).await, code, text);
         // In the branch not taken it does no harm.
-        let reply = client
-            .txn(txn(vec![], vec![], list))
-            .await
-            .expect("the branch is not taken");
+        let reply = client.txn(txn(vec![], vec![], list)).await.expect("the branch is not taken");
         assert!(reply.succeeded);
     }
     assert_eq!(client.get("written").await, None);
@@ -217,28 +159,12 @@ async fn read_only_txns_check_revisions_too() {
     let old = client.put("k", "1").await;
     let newest = client.put("k", "2").await;
     client.compact(newest).await.expect("compaction succeeds");
-    let read_at = |revision| {
-        vec![Op::RequestRange(pb::RangeRequest {
-            revision,
-            ..single("k")
-        })]
-    };
+    let read_at = |revision| vec![Op::RequestRange(pb::RangeRequest { revision, ..single("k") })];
     let refused = client.run(read_at(old)).await;
-    assert_refused(
-        refused,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision has been compacted",
-    );
+    assert_refused(refused, Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
     let refused = client.run(read_at(newest + 1)).await;
-    assert_refused(
-        refused,
-        Code::OutOfRange,
-        "etcdserver: mvcc: required revision is a future revision",
-    );
-    client
-        .run(read_at(newest))
-        .await
-        .expect("the compact revision is readable");
+    assert_refused(refused, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+    client.run(read_at(newest)).await.expect("the compact revision is readable");
 }
 
 #[tokio::test]
@@ -262,25 +188,15 @@ async fn malformed_operations_are_refused_in_either_branch() {
             empty_key,
         ),
         (
-            Op::RequestRange(pb::RangeRequest {
-                sort_order: 9,
-                ..single("k")
-            }),
+            Op::RequestRange(pb::RangeRequest { sort_order: 9, ..single("k") }),
             "etcdserver: invalid sort option",
         ),
         (
-            Op::RequestPut(pb::PutRequest {
-                ignore_value: true,
-                ..put("k", "v")
-            }),
+            Op::RequestPut(pb::PutRequest { ignore_value: true, ..put("k", "v") }),
             "etcdserver: value is provided",
         ),
         (
-            Op::RequestPut(pb::PutRequest {
-                ignore_lease: true,
-                lease: 1,
-                ..put("k", "")
-            }),
+            Op::RequestPut(pb::PutRequest { ignore_lease: true, lease: 1, ..put("k", "") }),
             "etcdserver: lease is provided",
         ),
     ];
@@ -290,15 +206,8 @@ async fn malformed_operations_are_refused_in_either_branch() {
         }
     }
     let unset = pb::RequestOp { request: None };
-    let with_unset = pb::TxnRequest {
-        success: vec![unset],
-        ..Default::default()
-    };
-    assert_refused(
-        client.txn(with_unset).await,
-        Code::InvalidArgument,
-        "etcdserver: key not found",
-    );
+    let with_unset = pb::TxnRequest { success: vec![unset], ..Default::default() };
+    assert_refused(client.txn(with_unset).await, Code::InvalidArgument, "etcdserver: key not found");
     assert_eq!(client.revision().await, before);
 }
 
@@ -306,18 +215,8 @@ async fn malformed_operations_are_refused_in_either_branch() {
 #[tokio::test]
 async fn the_size_limit_applies_to_the_request_as_the_client_has_encoded_it() {
     const LIMIT: usize = 70_000;
-    let cluster = Cluster::fresh(
-        3,
-        &[&format!("--max-request-bytes={LIMIT}"), "--max-txn-ops=100000"],
-    )
-    .await;
-    let request = |ranges| {
-        txn(
-            vec![],
-            vec![put_op("a")],
-            vec![Op::RequestRange(single("a")); ranges],
-        )
-    };
+    let cluster = Cluster::fresh(3, &[&format!("--max-request-bytes={LIMIT}"), "--max-txn-ops=100000"]).await;
+    let request = |ranges| txn(vec![], vec![put_op("a")], vec![Op::RequestRange(single("a")); ranges]);
     let fitting = (LIMIT - 40) / 7;
     assert!(prost::Message::encoded_len(&request(fitting)) > LIMIT - 50);
     for index in 0..3 {

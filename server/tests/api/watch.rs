@@ -12,14 +12,7 @@ use crate::api::harness::Cluster;
 /// The first two replies are for watchers created in this order; each failure answers like this.
 fn assert_not_created(reply: &pb::WatchResponse, reason: &str) {
     assert!(reply.created && reply.canceled, "{reply:?}");
-    assert_eq!(
-        (
-            reply.watch_id,
-            reply.cancel_reason.as_str(),
-            reply.compact_revision
-        ),
-        (-1, reason, 0)
-    );
+    assert_eq!((reply.watch_id, reply.cancel_reason.as_str(), reply.compact_revision), (-1, reason, 0));
     assert!(reply.header.as_ref().expect("header").member_id != 0);
 }
 
@@ -28,10 +21,7 @@ async fn assert_quiet(cluster: &Cluster, watching: &mut Watching) {
     let marker = watching.created(on_key("marker")).await;
     let revision = cluster.client(0).put("marker", "").await;
     let reply = watching.next().await;
-    assert_eq!(
-        (reply.watch_id, short(&events(&reply)[0])),
-        (marker, format!("PUT marker= @{revision}"))
-    );
+    assert_eq!((reply.watch_id, short(&events(&reply)[0])), (marker, format!("PUT marker= @{revision}")));
     watching.cancel(marker).await;
     assert!(watching.next().await.canceled);
 }
@@ -44,10 +34,7 @@ async fn created_reply_carries_the_store_revision() {
     let mut watching = client.watch();
     let reply = watching.create(on_key("k")).await;
     assert!(reply.created && !reply.canceled && reply.cancel_reason.is_empty());
-    assert_eq!(
-        (reply.watch_id, reply.header.expect("header").revision),
-        (0, revision)
-    );
+    assert_eq!((reply.watch_id, reply.header.expect("header").revision), (0, revision));
 }
 
 #[tokio::test]
@@ -64,10 +51,7 @@ async fn each_revision_is_one_reply_with_that_revision() {
         let reply = watching.next().await;
         let revision = first + offset;
         assert_eq!(reply.header.as_ref().expect("header").revision, revision);
-        assert_eq!(
-            events(&reply).iter().map(short).collect::<Vec<_>>(),
-            [format!("{event} @{revision}")]
-        );
+        assert_eq!(events(&reply).iter().map(short).collect::<Vec<_>>(), [format!("{event} @{revision}")]);
     }
 }
 
@@ -79,31 +63,19 @@ async fn events_hold_the_whole_pair_and_deletions_only_key_and_revision() {
     let mut watching = client.watch();
     watching.created(on_key("k")).await;
     let created = client.put("k", "1").await;
-    client
-        .put_request(pb::PutRequest {
-            lease,
-            ..put("k", "2")
-        })
-        .await
-        .expect("put succeeds");
+    client.put_request(pb::PutRequest { lease, ..put("k", "2") }).await.expect("put succeeds");
     client.delete("k").await;
     watching.next().await;
     let event = events(&watching.next().await).remove(0);
     assert_eq!((event.r#type(), event.prev_kv), (EventType::Put, None));
     let kv = event.kv.expect("the pair");
-    assert_eq!(
-        (kv.create_revision, kv.mod_revision, kv.version, kv.lease),
-        (created, created + 1, 2, lease)
-    );
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version, kv.lease), (created, created + 1, 2, lease));
     assert_eq!(text(&kv.value), "2");
     let event = events(&watching.next().await).remove(0);
     assert_eq!((event.r#type(), event.prev_kv), (EventType::Delete, None));
     let kv = event.kv.expect("the pair");
     assert_eq!((text(&kv.key), kv.mod_revision), ("k".into(), created + 2));
-    assert_eq!(
-        (kv.create_revision, kv.version, kv.lease, kv.value.len()),
-        (0, 0, 0, 0)
-    );
+    assert_eq!((kv.create_revision, kv.version, kv.lease, kv.value.len()), (0, 0, 0, 0));
 }
 
 #[tokio::test]
@@ -111,12 +83,7 @@ async fn previous_pairs_come_with_changes_and_deletions_but_not_with_creations()
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let mut watching = client.watch();
-    watching
-        .created(pb::WatchCreateRequest {
-            prev_kv: true,
-            ..on_key("k")
-        })
-        .await;
+    watching.created(pb::WatchCreateRequest { prev_kv: true, ..on_key("k") }).await;
     let first = client.put("k", "1").await;
     client.put("k", "2").await;
     client.delete("k").await;
@@ -124,10 +91,7 @@ async fn previous_pairs_come_with_changes_and_deletions_but_not_with_creations()
     for expected in [None, Some(("1", first)), Some(("2", first + 1)), None] {
         let event = events(&watching.next().await).remove(0);
         let previous = event.prev_kv.map(|pair| (text(&pair.value), pair.mod_revision));
-        assert_eq!(
-            previous,
-            expected.map(|(value, revision)| (value.to_owned(), revision))
-        );
+        assert_eq!(previous, expected.map(|(value, revision)| (value.to_owned(), revision)));
     }
 }
 
@@ -143,22 +107,12 @@ async fn changes_of_one_txn_arrive_together_and_in_order() {
         pb::request_op::Request::RequestDeleteRange(delete_between("gone", "gonf")),
         pb::request_op::Request::RequestPut(put("a", "2")),
     ];
-    let revision = client
-        .run(ops)
-        .await
-        .expect("txn succeeds")
-        .header
-        .expect("header")
-        .revision;
+    let revision = client.run(ops).await.expect("txn succeeds").header.expect("header").revision;
     let reply = watching.next().await;
     let seen: Vec<String> = events(&reply).iter().map(short).collect();
     assert_eq!(
         seen,
-        [
-            format!("PUT b=1 @{revision}"),
-            format!("DELETE gone @{revision}"),
-            format!("PUT a=2 @{revision}")
-        ]
+        [format!("PUT b=1 @{revision}"), format!("DELETE gone @{revision}"), format!("PUT a=2 @{revision}")]
     );
 }
 
@@ -168,23 +122,12 @@ async fn a_key_changed_twice_in_one_revision_gives_two_events() {
     let client = cluster.client(0);
     client.put("k", "old").await;
     let mut watching = client.watch();
-    watching
-        .created(pb::WatchCreateRequest {
-            prev_kv: true,
-            ..on_key("k")
-        })
-        .await;
+    watching.created(pb::WatchCreateRequest { prev_kv: true, ..on_key("k") }).await;
     let ops = vec![
         pb::request_op::Request::RequestDeleteRange(delete_between("a", "\0")),
         pb::request_op::Request::RequestPut(put("k", "new")),
     ];
-    let revision = client
-        .run(ops)
-        .await
-        .expect("txn succeeds")
-        .header
-        .expect("header")
-        .revision;
+    let revision = client.run(ops).await.expect("txn succeeds").header.expect("header").revision;
     let events = events(&watching.next().await);
     assert_eq!(
         events.iter().map(short).collect::<Vec<_>>(),
@@ -223,11 +166,7 @@ async fn ranges_watch_what_they_read() {
             if reply.watch_id == 1 {
                 break;
             }
-            seen.extend(
-                events(&reply)
-                    .iter()
-                    .map(|event| text(&event.kv.as_ref().expect("pair").key)),
-            );
+            seen.extend(events(&reply).iter().map(|event| text(&event.kv.as_ref().expect("pair").key)));
         }
         seen.retain(|key| key != "z");
         assert_eq!(seen, expected, "[{key:?}, {range_end:?})");
@@ -250,20 +189,11 @@ async fn filters_drop_events_and_empty_replies() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let mut watching = client.watch();
-    let filtered = |filters: Vec<i32>| pb::WatchCreateRequest {
-        filters,
-        ..on_key("k")
-    };
+    let filtered = |filters: Vec<i32>| pb::WatchCreateRequest { filters, ..on_key("k") };
     let no_put = watching.created(filtered(vec![FilterType::Noput.into()])).await;
-    let no_delete = watching
-        .created(filtered(vec![FilterType::Nodelete.into(), 77]))
-        .await;
-    let nothing = watching
-        .created(filtered(vec![
-            FilterType::Noput.into(),
-            FilterType::Nodelete.into(),
-        ]))
-        .await;
+    let no_delete = watching.created(filtered(vec![FilterType::Nodelete.into(), 77])).await;
+    let nothing =
+        watching.created(filtered(vec![FilterType::Noput.into(), FilterType::Nodelete.into()])).await;
     let first = client.put("k", "1").await;
     client.delete("k").await;
     let mut seen = Vec::new();
@@ -275,10 +205,7 @@ async fn filters_drop_events_and_empty_replies() {
     seen.sort();
     assert_eq!(
         seen,
-        [
-            (no_put, format!("DELETE k @{}", first + 1)),
-            (no_delete, format!("PUT k=1 @{first}"))
-        ]
+        [(no_put, format!("DELETE k @{}", first + 1)), (no_delete, format!("PUT k=1 @{first}"))]
     );
     assert_quiet(&cluster, &mut watching).await;
 }
@@ -288,10 +215,7 @@ async fn ids_count_up_and_may_be_chosen() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let mut watching = client.watch();
-    let with_id = |watch_id| pb::WatchCreateRequest {
-        watch_id,
-        ..on_key("k")
-    };
+    let with_id = |watch_id| pb::WatchCreateRequest { watch_id, ..on_key("k") };
     assert_eq!(watching.created(on_key("k")).await, 0);
     assert_eq!(watching.created(on_key("k")).await, 1);
     assert_eq!(watching.created(with_id(2)).await, 2);
@@ -316,12 +240,7 @@ async fn creations_that_fail_leave_the_stream_open() {
     assert_not_created(&reply, "mvcc: watcher range is empty");
     let reply = watching.create(on_range("b", "b")).await;
     assert_not_created(&reply, "mvcc: watcher range is empty");
-    let reply = watching
-        .create(pb::WatchCreateRequest {
-            start_revision: -1,
-            ..on_key("k")
-        })
-        .await;
+    let reply = watching.create(pb::WatchCreateRequest { start_revision: -1, ..on_key("k") }).await;
     assert_not_created(&reply, "etcdserver: mvcc: required revision has been compacted");
     watching.created(on_key("k")).await;
     let revision = client.put("k", "v").await;
@@ -338,14 +257,7 @@ async fn a_canceled_watcher_is_silent_and_the_others_go_on() {
     watching.cancel(canceled).await;
     let reply = watching.next().await;
     assert!(reply.canceled && !reply.created);
-    assert_eq!(
-        (
-            reply.watch_id,
-            reply.compact_revision,
-            reply.cancel_reason.as_str()
-        ),
-        (canceled, 0, "")
-    );
+    assert_eq!((reply.watch_id, reply.compact_revision, reply.cancel_reason.as_str()), (canceled, 0, ""));
     let revision = client.put("k", "v").await;
     assert_eq!(reply.header.expect("header").revision, revision - 1);
     assert_eq!(watching.next().await.watch_id, kept);
@@ -395,10 +307,7 @@ async fn manual_progress_follows_the_events_before_it() {
         watching.ask_progress().await;
         assert_eq!(watching.events(1).await, [format!("PUT k={round} @{revision}")]);
         let reply = watching.next().await;
-        assert_eq!(
-            (reply.watch_id, reply.header.expect("header").revision),
-            (-1, revision)
-        );
+        assert_eq!((reply.watch_id, reply.header.expect("header").revision), (-1, revision));
     }
 }
 
@@ -410,12 +319,7 @@ async fn manual_progress_is_ignored_while_there_is_nothing_to_answer_for() {
     watching.ask_progress().await;
     // A watcher of the future holds it back as well.
     let start_revision = client.revision().await + 1_000;
-    watching
-        .created(pb::WatchCreateRequest {
-            start_revision,
-            ..on_key("k")
-        })
-        .await;
+    watching.created(pb::WatchCreateRequest { start_revision, ..on_key("k") }).await;
     watching.ask_progress().await;
     assert_quiet(&cluster, &mut watching).await;
 }
@@ -426,12 +330,7 @@ async fn periodic_progress_is_sent_to_idle_watchers_that_asked() {
     let client = cluster.client(0);
     let mut watching = client.watch();
     watching.created(on_key("k")).await;
-    let asked = watching
-        .created(pb::WatchCreateRequest {
-            progress_notify: true,
-            ..on_key("k")
-        })
-        .await;
+    let asked = watching.created(pb::WatchCreateRequest { progress_notify: true, ..on_key("k") }).await;
     let revision = client.put("elsewhere", "").await;
     loop {
         let reply = watching.next().await;
@@ -458,19 +357,9 @@ async fn a_large_revision_is_fragmented_only_on_request() {
             .collect::<Vec<_>>()
     };
     client.run(puts(1)).await.expect("txn succeeds");
-    let start_revision = client
-        .run(puts(2))
-        .await
-        .expect("txn succeeds")
-        .header
-        .expect("header")
-        .revision;
+    let start_revision = client.run(puts(2)).await.expect("txn succeeds").header.expect("header").revision;
     // With the pairs before it, one revision takes more than one piece may hold.
-    let request = pb::WatchCreateRequest {
-        start_revision,
-        prev_kv: true,
-        ..on_range("k", "l")
-    };
+    let request = pb::WatchCreateRequest { start_revision, prev_kv: true, ..on_range("k", "l") };
 
     let mut plain = client.watch();
     plain.created(request.clone()).await;
@@ -478,10 +367,7 @@ async fn a_large_revision_is_fragmented_only_on_request() {
     assert_eq!((reply.events.len(), reply.fragment), (EVENTS, false));
 
     let mut fragmented = client.watch();
-    let fragments = pb::WatchCreateRequest {
-        fragment: true,
-        ..request
-    };
+    let fragments = pb::WatchCreateRequest { fragment: true, ..request };
     fragmented.created(fragments).await;
     let mut pieces = Vec::new();
     loop {
@@ -525,41 +411,18 @@ async fn a_watch_without_a_leader_ends_only_if_it_asked_for_one() {
     strict.created(on_key("k")).await;
     cluster.kill(0);
     cluster.kill(1);
-    let end = strict
-        .next_or_end()
-        .await
-        .expect("a status")
-        .expect_err("the leader is gone");
-    assert_eq!(
-        (end.code(), end.message()),
-        (Code::Unavailable, "etcdserver: no leader")
-    );
+    let end = strict.next_or_end().await.expect("a status").expect_err("the leader is gone");
+    assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: no leader"));
     // A GOAWAY is due by now. This client's library would cancel its next call after one.
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-    let refused = Watching::open_with(&survivor, Some(("hasleader", "true")))
-        .next_or_end()
-        .await;
+    let refused = Watching::open_with(&survivor, Some(("hasleader", "true"))).next_or_end().await;
     let end = refused.expect("a status").expect_err("there is no leader");
-    assert_eq!(
-        (end.code(), end.message()),
-        (Code::Unavailable, "etcdserver: no leader")
-    );
+    assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: no leader"));
     // The other stream is alive, and goes on once there is a leader.
     cluster.restart(0).await;
     let revision = soon("a write", || async {
-        let request = pb::PutRequest {
-            key: bytes("k"),
-            ..Default::default()
-        };
-        Some(
-            survivor
-                .put_request(request)
-                .await
-                .ok()?
-                .header
-                .expect("header")
-                .revision,
-        )
+        let request = pb::PutRequest { key: bytes("k"), ..Default::default() };
+        Some(survivor.put_request(request).await.ok()?.header.expect("header").revision)
     })
     .await;
     let last = patient.events(1).await;

@@ -8,30 +8,15 @@ use kelson_proto::etcdserverpb as pb;
 use crate::api::harness::Cluster;
 
 fn from(start_revision: i64, request: pb::WatchCreateRequest) -> pb::WatchCreateRequest {
-    pb::WatchCreateRequest {
-        start_revision,
-        ..request
-    }
+    pb::WatchCreateRequest { start_revision, ..request }
 }
 
 /// Asserts that the next reply ends the watcher because its position was compacted.
 async fn assert_compacted(watching: &mut Watching, watch_id: i64, compact_revision: i64) {
     let reply = watching.next().await;
-    assert!(
-        reply.canceled && !reply.created && reply.events.is_empty(),
-        "{reply:?}"
-    );
-    assert_eq!(
-        (reply.watch_id, reply.compact_revision),
-        (watch_id, compact_revision)
-    );
-    assert_eq!(
-        (
-            reply.cancel_reason.as_str(),
-            reply.header.expect("header").revision
-        ),
-        ("", 0)
-    );
+    assert!(reply.canceled && !reply.created && reply.events.is_empty(), "{reply:?}");
+    assert_eq!((reply.watch_id, reply.compact_revision), (watch_id, compact_revision));
+    assert_eq!((reply.cancel_reason.as_str(), reply.header.expect("header").revision), ("", 0));
 }
 
 async fn put_many(client: &Client, key: &str, count: usize) -> i64 {
@@ -51,10 +36,7 @@ async fn history_is_replayed_from_the_revision_inclusive() {
     client.delete("k").await;
     let mut watching = client.watch();
     watching.created(from(first + 1, on_key("k"))).await;
-    let expected = [
-        format!("PUT k=2 @{}", first + 1),
-        format!("DELETE k @{}", first + 2),
-    ];
+    let expected = [format!("PUT k=2 @{}", first + 1), format!("DELETE k @{}", first + 2)];
     assert_eq!(watching.events(2).await, expected);
     let live = client.put("k", "3").await;
     assert_eq!(watching.events(1).await, [format!("PUT k=3 @{live}")]);
@@ -68,17 +50,10 @@ async fn replay_carries_previous_pairs_and_honours_filters() {
     client.put("k", "2").await;
     client.delete("k").await;
     let mut watching = client.watch();
-    let request = pb::WatchCreateRequest {
-        prev_kv: true,
-        filters: vec![0],
-        ..from(first, on_key("k"))
-    };
+    let request = pb::WatchCreateRequest { prev_kv: true, filters: vec![0], ..from(first, on_key("k")) };
     watching.created(request).await;
     let events = events(&watching.next().await);
-    assert_eq!(
-        events.iter().map(short).collect::<Vec<_>>(),
-        [format!("DELETE k @{}", first + 2)]
-    );
+    assert_eq!(events.iter().map(short).collect::<Vec<_>>(), [format!("DELETE k @{}", first + 2)]);
     assert_eq!(events[0].prev_kv.as_ref().expect("the previous pair").value, "2");
 }
 
@@ -109,10 +84,7 @@ async fn a_compacted_start_is_created_and_then_canceled() {
     assert_eq!(reply.watch_id, id);
     assert_eq!(
         events(&reply).iter().map(short).collect::<Vec<_>>(),
-        [
-            format!("PUT k=3 @{}", first + 3),
-            format!("PUT k=4 @{}", first + 4)
-        ]
+        [format!("PUT k=3 @{}", first + 3), format!("PUT k=4 @{}", first + 4)]
     );
 }
 
@@ -156,17 +128,9 @@ async fn the_previous_pair_is_left_out_once_compacted() {
     let changed = client.put("k", "2").await;
     client.compact(changed).await.expect("compaction succeeds");
     let mut watching = client.watch();
-    watching
-        .created(pb::WatchCreateRequest {
-            prev_kv: true,
-            ..from(changed, on_key("k"))
-        })
-        .await;
+    watching.created(pb::WatchCreateRequest { prev_kv: true, ..from(changed, on_key("k")) }).await;
     let event = events(&watching.next().await).remove(0);
-    assert_eq!(
-        (short(&event), event.prev_kv),
-        (format!("PUT k=2 @{changed}"), None)
-    );
+    assert_eq!((short(&event), event.prev_kv), (format!("PUT k=2 @{changed}"), None));
 }
 
 #[tokio::test]
@@ -236,15 +200,7 @@ async fn a_watch_resumes_on_another_member_without_a_gap() {
     }
     let client = cluster.client(writer);
     let second = soon("a write", || async {
-        Some(
-            client
-                .put_request(put("k", "again"))
-                .await
-                .ok()?
-                .header
-                .expect("header")
-                .revision,
-        )
+        Some(client.put_request(put("k", "again")).await.ok()?.header.expect("header").revision)
     })
     .await;
     let mut watching = cluster.client((victim + 2) % 3).watch();
@@ -260,8 +216,7 @@ async fn a_watch_resumes_on_another_member_without_a_gap() {
     // A put that was answered with an error may have happened all the same, hence the range.
     let expected: Vec<String> = (0..5).map(|n| format!("PUT k={n} @{}", first + n)).collect();
     assert_eq!(seen[..5], expected);
-    let again: Vec<String> = (first + 5..=second)
-        .map(|revision| format!("PUT k=again @{revision}"))
-        .collect();
+    let again: Vec<String> =
+        (first + 5..=second).map(|revision| format!("PUT k=again @{revision}")).collect();
     assert_eq!(seen[5..], again);
 }

@@ -25,28 +25,14 @@ async fn write_tail(client: &Client) {
     client.put("tail", b"plain", 0).await;
     client.delete_prefix("bulk/0/2").await;
     let grant = pb::LeaseGrantRequest { id: 40, ttl: 5000 };
-    LeaseClient::new(client.0.clone())
-        .lease_grant(grant)
-        .await
-        .expect("grant");
+    LeaseClient::new(client.0.clone()).lease_grant(grant).await.expect("grant");
     client.put("tail/leased", b"v", 40).await;
     let mut kv = pb::kv_client::KvClient::new(client.0.clone());
     // etcd logs this put and then rejects it.
-    kv.put(put_leased("tail", Vec::new(), 12345))
-        .await
-        .expect_err("no such lease");
-    let request = Some(pb::request_op::Request::RequestPut(put_leased(
-        "tail",
-        b"last".to_vec(),
-        0,
-    )));
+    kv.put(put_leased("tail", Vec::new(), 12345)).await.expect_err("no such lease");
+    let request = Some(pb::request_op::Request::RequestPut(put_leased("tail", b"last".to_vec(), 0)));
     let success = vec![pb::RequestOp { request }];
-    kv.txn(pb::TxnRequest {
-        success,
-        ..Default::default()
-    })
-    .await
-    .expect("txn");
+    kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("txn");
 }
 
 /// Kills the etcd `members`, and returns the state that etcd recovers from copies of their directories.
@@ -54,12 +40,7 @@ async fn write_tail(client: &Client) {
 async fn kill_and_recover_copy(members: &mut [Member]) -> State {
     members.iter_mut().for_each(Member::kill);
     for member in &mut *members {
-        run(
-            Path::new("cp"),
-            &member.scratch,
-            &format!("-a {0} {0}.copy", member.name),
-        )
-        .expect("cp");
+        run(Path::new("cp"), &member.scratch, &format!("-a {0} {0}.copy", member.name)).expect("cp");
         member.data_dir.set_extension("copy");
     }
     start_all(members, &etcd("etcd"), &[]).await;
@@ -74,10 +55,7 @@ async fn kill_and_recover_copy(members: &mut [Member]) -> State {
 /// The number of log entries that `member` found beyond etcd's database.
 pub fn tail_length(member: &Member) -> u64 {
     let log = member.log();
-    let line = log
-        .lines()
-        .find(|line| line.contains("found etcd's data"))
-        .expect("the line");
+    let line = log.lines().find(|line| line.contains("found etcd's data")).expect("the line");
     let line: serde_json::Value = serde_json::from_str(line).expect("JSON");
     line["last-index"].as_u64().expect("an index") - line["database-index"].as_u64().expect("an index")
 }
@@ -96,10 +74,7 @@ async fn a_killed_etcd_of_any_version_is_adopted_with_its_tail() {
     write_tail(&client).await;
     client.raise_alarm().await;
     let ids_and_alarms = client.ids_and_alarms().await;
-    let expected = (
-        kill_and_recover_copy(std::slice::from_mut(&mut member)).await,
-        ids_and_alarms,
-    );
+    let expected = (kill_and_recover_copy(std::slice::from_mut(&mut member)).await, ids_and_alarms);
     let before = tree(&member.data_dir.join("member"));
     for is_first in [true, false] {
         member.start(&kelson(), &[]);
@@ -145,18 +120,10 @@ async fn an_adoption_that_crashes_at_any_step_can_be_repeated() {
         member.ready().await;
         assert_eq!(state(&member).await, expected, "{point}");
         member.kill();
-        let kept = tree(&member.data_dir.join(if has_wal_dir {
-            "wal/wal.etcd"
-        } else {
-            "member.etcd/wal"
-        }));
-        let mut segments = original
-            .iter()
-            .filter(|(name, _)| name.extension().is_some_and(|end| end == "wal"));
-        assert!(
-            segments.all(|(name, checksum)| kept.get(name) == Some(checksum)),
-            "{point}"
-        );
+        let kept = tree(&member.data_dir.join(if has_wal_dir { "wal/wal.etcd" } else { "member.etcd/wal" }));
+        let mut segments =
+            original.iter().filter(|(name, _)| name.extension().is_some_and(|end| end == "wal"));
+        assert!(segments.all(|(name, checksum)| kept.get(name) == Some(checksum)), "{point}");
         fs::remove_dir_all(&member.data_dir).unwrap();
     }
 }
@@ -199,11 +166,7 @@ async fn a_cluster_of_any_version_waits_for_all_and_keeps_the_most_recent_log() 
         assert_eq!(client.ids_and_alarms().await, ids);
     }
     assert!(members[0].log().contains("took the missing entries"));
-    assert!(
-        members
-            .iter()
-            .all(|member| !member.log().contains("starts empty"))
-    );
+    assert!(members.iter().all(|member| !member.log().contains("starts empty")));
     members[1].kill();
     assert!(Client::of(&members[0]).await.put("after", b"adoption", 0).await > expected.revision);
 }
@@ -231,15 +194,9 @@ async fn a_member_of_an_earlier_move_gets_no_data_and_is_reported() {
     Client::of(&members[0]).await.put("second", b"move", 0).await;
     members[2].start(&kelson(), &[]);
     let report = async |member: &Member, text: &str| {
-        eventually(text, async || {
-            Some(check(member, "")).filter(|(_, report)| report.contains(text))
-        })
-        .await
+        eventually(text, async || Some(check(member, "")).filter(|(_, report)| report.contains(text))).await
     };
-    let left_over = format!(
-        "({}): Kelson, left over from an earlier move",
-        members[2].peer_url
-    );
+    let left_over = format!("({}): Kelson, left over from an earlier move", members[2].peer_url);
     let (code, _) = report(&members[0], &left_over).await;
     assert_eq!(code, Some(1));
 
@@ -260,29 +217,16 @@ async fn a_member_of_an_earlier_move_gets_no_data_and_is_reported() {
 #[ignore = "needs etcd"]
 async fn a_late_learner_follows_the_adopted_cluster() {
     let scratch = tempfile::tempdir().unwrap();
-    let short_log = [
-        "--snapshot-count=5",
-        "--snapshot-catchup-entries=2",
-        "--initial-cluster-state=existing",
-    ];
+    let short_log =
+        ["--snapshot-count=5", "--snapshot-catchup-entries=2", "--initial-cluster-state=existing"];
     let mut voter = cluster::<1>(scratch.path(), "voter");
     start_all(&mut voter, &etcd("etcd"), &short_log[..2]).await;
     Client::of(&voter[0]).await.fill(1).await;
     let mut learner = cluster::<1>(scratch.path(), "learner");
     learner[0].initial_cluster += &format!(",{}", voter[0].initial_cluster);
-    let add = pb::MemberAddRequest {
-        peer_ur_ls: vec![learner[0].peer_url.clone()],
-        is_learner: true,
-    };
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![learner[0].peer_url.clone()], is_learner: true };
     let mut members = pb::cluster_client::ClusterClient::new(voter[0].channel().await);
-    let id = members
-        .member_add(add)
-        .await
-        .unwrap()
-        .into_inner()
-        .member
-        .unwrap()
-        .id;
+    let id = members.member_add(add).await.unwrap().into_inner().member.unwrap().id;
     start_all(&mut learner, &etcd("etcd"), &short_log).await;
     assert!(learner[0].log().contains("applied snapshot"));
     let expected = state(&voter[0]).await;
@@ -293,15 +237,10 @@ async fn a_late_learner_follows_the_adopted_cluster() {
     }
     start_all(&mut learner, &kelson(), &short_log).await;
     let mut members = pb::cluster_client::ClusterClient::new(voter[0].channel().await);
-    eventually("the promotion", async || {
-        members.member_promote(pb::MemberPromoteRequest { id }).await.ok()
-    })
-    .await;
+    eventually("the promotion", async || members.member_promote(pb::MemberPromoteRequest { id }).await.ok())
+        .await;
     let client = Client::of(&learner[0]).await;
-    assert_eq!(
-        (client.state().await, client.ids_and_alarms().await.0),
-        (expected, id)
-    );
+    assert_eq!((client.state().await, client.ids_and_alarms().await.0), (expected, id));
 }
 
 #[tokio::test]
@@ -343,10 +282,7 @@ async fn restores_that_replace_only_member_keep_the_files_of_earlier_adoptions()
         member.data_dir = scratch.path().join("fresh");
         member.restore(&etcdutl(), "s.db").unwrap();
         originals.push(tree(&member.data_dir.join("member")));
-        shell(
-            scratch.path(),
-            "mkdir -p volume; rm -rf volume/member; mv fresh/member volume",
-        );
+        shell(scratch.path(), "mkdir -p volume; rm -rf volume/member; mv fresh/member volume");
         member.data_dir = volume.clone();
         member.start(&kelson(), &[]);
         member.ready().await;
@@ -366,14 +302,8 @@ async fn a_running_etcd_and_corruption_are_refused_without_a_change() {
     let [mut other] = cluster(scratch.path(), "other");
     other.data_dir = member.data_dir.clone();
     let url = member.client_url.clone();
-    let etcdctl = |line: &str| {
-        run(
-            &etcd("etcdctl"),
-            scratch.path(),
-            &format!("--endpoints {url} {line}"),
-        )
-        .unwrap()
-    };
+    let etcdctl =
+        |line: &str| run(&etcd("etcdctl"), scratch.path(), &format!("--endpoints {url} {line}")).unwrap();
     let mut refuses = async |expected: &str| {
         let before = tree(&other.data_dir);
         let log = other.refusal(&kelson()).await;
@@ -388,22 +318,14 @@ async fn a_running_etcd_and_corruption_are_refused_without_a_change() {
     assert!(second.refusal(&kelson()).await.contains("stop etcd first"));
     member.stop().await;
 
-    let segment = member
-        .data_dir
-        .join("member/wal/0000000000000000-0000000000000000.wal");
+    let segment = member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
     let sound = fs::read(&segment).unwrap();
     let mut corrupt = sound.clone();
-    corrupt[sound
-        .windows(16)
-        .position(|bytes| bytes == b"value-in-the-wal")
-        .unwrap()] ^= 1;
+    corrupt[sound.windows(16).position(|bytes| bytes == b"value-in-the-wal").unwrap()] ^= 1;
     fs::write(&segment, corrupt).unwrap();
     refuses("fails its checksum").await;
     fs::write(&segment, sound).unwrap();
-    let (own, kept) = (
-        member.data_dir.join("member"),
-        member.data_dir.join("member.etcd"),
-    );
+    let (own, kept) = (member.data_dir.join("member"), member.data_dir.join("member.etcd"));
     fs::rename(&own, &kept).unwrap();
     refuses("no `member` directory").await;
     fs::rename(&kept, &own).unwrap();

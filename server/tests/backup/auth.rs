@@ -14,10 +14,7 @@ use crate::backup::member::{cluster, start_all};
 use crate::backup::tools::{etcd, etcdutl, kelson, run};
 
 pub fn etcdctl(member: &Member, line: &str) -> Result<String, String> {
-    let flags = format!(
-        "--endpoints {} --dial-timeout 30s --command-timeout 30s",
-        member.client_url
-    );
+    let flags = format!("--endpoints {} --dial-timeout 30s --command-timeout 30s", member.client_url);
     run(&etcd("etcdctl"), &member.scratch, &format!("{flags} {line}"))
 }
 
@@ -48,13 +45,7 @@ fn check(member: &Member) -> Vec<String> {
         let refusal = etcdctl(member, line).expect_err(line);
         assert!(refusal.contains(error), "{line}: {refusal}");
     }
-    let lines = [
-        "user list",
-        "role list",
-        "user get app",
-        "role get app",
-        "auth status",
-    ];
+    let lines = ["user list", "role list", "user get app", "role get app", "auth status"];
     Vec::from(lines.map(|line| etcdctl(member, &format!("--user root:r00t {line}")).expect(line)))
 }
 
@@ -102,10 +93,7 @@ async fn the_tail_of_etcds_log_is_applied_with_the_permissions_of_its_time() {
         let output = etcdctl(&member, line).unwrap();
         output.split_whitespace().collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(
-        words("--user root:r00t get a --from-key --keys-only"),
-        "app/own roots"
-    );
+    assert_eq!(words("--user root:r00t get a --from-key --keys-only"), "app/own roots");
     assert_eq!(words("--user root:r00t user list"), "app certified root");
 }
 
@@ -183,21 +171,14 @@ async fn watch_without_cancelling(address: &str) -> tonic::Streaming<pb::WatchRe
     let channel = endpoint.connect().await.expect("listening");
     let (name, password) = ("app".into(), "s3cret".into());
     let mut auth = pb::auth_client::AuthClient::new(channel.clone());
-    let login = auth
-        .authenticate(pb::AuthenticateRequest { name, password })
-        .await;
-    let create = pb::WatchCreateRequest {
-        key: "app/".into(),
-        range_end: "app0".into(),
-        ..Default::default()
-    };
+    let login = auth.authenticate(pb::AuthenticateRequest { name, password }).await;
+    let create =
+        pb::WatchCreateRequest { key: "app/".into(), range_end: "app0".into(), ..Default::default() };
     let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
     let mut request =
         tonic::Request::new(stream::iter([pb::WatchRequest { request_union }]).chain(stream::pending()));
     let token = login.expect("a login").into_inner().token;
-    request
-        .metadata_mut()
-        .insert("token", token.parse().expect("ASCII"));
+    request.metadata_mut().insert("token", token.parse().expect("ASCII"));
     let responses = pb::watch_client::WatchClient::new(channel).watch(request).await;
     responses.expect("a stream").into_inner()
 }
@@ -215,10 +196,7 @@ async fn a_watch_through_the_proxy_gets_events_or_an_error_after_another_users_d
             etcdctl(&member, &format!("--user root:r00t {line}")).unwrap();
         }
         let address = format!("127.0.0.1:{}", kelson_ports::free_ports(1).unwrap()[0]);
-        let line = format!(
-            "grpc-proxy start --endpoints {} --listen-addr {address}",
-            member.client_url
-        );
+        let line = format!("grpc-proxy start --endpoints {} --listen-addr {address}", member.client_url);
         let _proxy = Background::start(&member, "proxy", "etcd", &line);
         let mut old = Background::watch(&member, "old", &address, "--user old:pw");
         assert!(old.receives(&member, "first").await);
@@ -252,10 +230,7 @@ async fn enabling_auth_keeps_the_watch_of_a_permitted_user() {
         member.start(&server, &["--bcrypt-cost=4"]);
         member.ready().await;
         let address = format!("127.0.0.1:{}", kelson_ports::free_ports(1).unwrap()[0]);
-        let line = format!(
-            "grpc-proxy start --endpoints {} --listen-addr {address}",
-            member.client_url
-        );
+        let line = format!("grpc-proxy start --endpoints {} --listen-addr {address}", member.client_url);
         let _proxy = Background::start(&member, "proxy", "etcd", &line);
         let mut watches = [
             ("app", &member.client_url, "--user app:s3cret"),

@@ -37,10 +37,7 @@ async fn every_structure_with_one_copy_has_a_remedy() {
     let [mut member] = cluster(scratch, "m");
     member.restore_unchanged(&kelson(), "s.db").unwrap();
     start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
-    Client::of(&member)
-        .await
-        .put("in-the-database", &[1; 2000], 0)
-        .await;
+    Client::of(&member).await.put("in-the-database", &[1; 2000], 0).await;
     member.stop().await;
     member.start_with(
         command_in(&kelson(), scratch).env("GOFAIL_FAILPOINTS", "backendBeforeCommit=sleep(90000)"),
@@ -55,10 +52,7 @@ async fn every_structure_with_one_copy_has_a_remedy() {
            echo KELSNIDX > m0/member/snap/db.index; mv m0 sound"#,
     );
     let segment = fs::read(scratch.join("sound/member").join(SEGMENT)).unwrap();
-    let entry = segment
-        .windows(15)
-        .position(|bytes| bytes == b"in-the-database")
-        .unwrap() as u64;
+    let entry = segment.windows(15).position(|bytes| bytes == b"in-the-database").unwrap() as u64;
 
     for (structure, file, offset, remedy) in [
         ("superblock", DATABASE, 0, Remedy::None),
@@ -71,27 +65,14 @@ async fn every_structure_with_one_copy_has_a_remedy() {
         ("state record of a segment", SEGMENT, 512, Remedy::Export),
         ("applied entry", SEGMENT, entry, Remedy::Export),
         ("identity", "identity", 0, Remedy::Export),
-        (
-            "id of the database",
-            "wal-id",
-            0,
-            Remedy::Shell("cp wal/wal-id .", "member/wal/wal-id over it"),
-        ),
-        (
-            "id of the log",
-            "wal/wal-id",
-            0,
-            Remedy::Shell("cp wal-id wal", "member/wal-id over it"),
-        ),
+        ("id of the database", "wal-id", 0, Remedy::Shell("cp wal/wal-id .", "member/wal/wal-id over it")),
+        ("id of the log", "wal/wal-id", 0, Remedy::Shell("cp wal-id wal", "member/wal-id over it")),
         ("incarnations", "incarnations", 0, Remedy::Restored),
         ("adoption", "adopted", 0, Remedy::Shell("rm adopted", "delete it")),
     ] {
         shell(scratch, "rm -rf m0 e.db; cp -a sound m0");
         let directory = member.data_dir.join("member");
-        let damaged = fs::File::options()
-            .write(true)
-            .open(directory.join(file))
-            .unwrap();
+        let damaged = fs::File::options().write(true).open(directory.join(file)).unwrap();
         let start = offset / SECTOR_BYTES * SECTOR_BYTES;
         let length = SECTOR_BYTES.min(damaged.metadata().unwrap().len() - start);
         damaged.write_all_at(&vec![0; length as usize], start).unwrap();
@@ -126,11 +107,7 @@ async fn every_structure_with_one_copy_has_a_remedy() {
         start_all(std::slice::from_mut(&mut member), &kelson(), &flags).await;
         assert_eq!(state(&member).await, expected, "{structure}");
         let is_logged = member.log().contains("restored the corrupt header");
-        assert_eq!(
-            is_logged,
-            matches!(structure, "superblock" | "header"),
-            "{structure}"
-        );
+        assert_eq!(is_logged, matches!(structure, "superblock" | "header"), "{structure}");
         member.kill();
     }
 }
@@ -152,29 +129,20 @@ async fn no_blank_page_makes_an_export_panic_while_the_file_shrinks() {
     // Each snapshot makes a durable commit, and the first few change the file's size.
     for round in 0..6 {
         Client::of(&member).await.put("k", &[round], 0).await;
-        run(
-            &kelson(),
-            scratch,
-            &format!("snapshot save s.db --endpoints {}", member.endpoint()),
-        )
-        .unwrap();
+        run(&kelson(), scratch, &format!("snapshot save s.db --endpoints {}", member.endpoint())).unwrap();
         member.signal(libc::SIGSTOP);
         images.push(fs::read(&path).unwrap());
         member.signal(libc::SIGCONT);
     }
     member.kill();
     for image in images {
-        for at in (0..image.len())
-            .step_by(4096)
-            .filter(|at| image[*at..][..512] != [0; 512])
-        {
+        for at in (0..image.len()).step_by(4096).filter(|at| image[*at..][..512] != [0; 512]) {
             let mut damaged = image.clone();
             damaged[at..][..512].fill(0);
             fs::write(scratch.join("db"), damaged).unwrap();
             drop(fs::remove_file(scratch.join("e.db")));
-            let error = run(&kelson(), scratch, "snapshot export e.db --data-dir db")
-                .err()
-                .unwrap_or_default();
+            let error =
+                run(&kelson(), scratch, "snapshot export e.db --data-dir db").err().unwrap_or_default();
             assert!(!error.contains("panicked"), "at {at}: {error}");
         }
     }

@@ -10,15 +10,9 @@ use crate::backup::tools::{etcd, kelson, run, shell, tree};
 /// Returns the exit code and the report for `member` with the further `flags`.
 pub fn check(member: &Member, flags: &str) -> (Option<i32>, String) {
     let mut check = command_in(&kelson(), &member.scratch);
-    check
-        .arg("check-adoption")
-        .args(member.server_flags())
-        .args(flags.split_whitespace());
+    check.arg("check-adoption").args(member.server_flags()).args(flags.split_whitespace());
     let output = check.output().expect("it starts");
-    (
-        output.status.code(),
-        String::from_utf8_lossy(&output.stdout).into_owned(),
-    )
+    (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[tokio::test]
@@ -53,10 +47,7 @@ async fn everything_that_stops_the_move_of_any_version_is_reported_at_once() {
         "data, hashes, free space: ok",
     ];
     assert_eq!((code, lines.len()), (Some(1), expected.len()), "{report}");
-    assert!(
-        lines.iter().zip(expected).all(|(line, text)| line.contains(text)),
-        "{report}"
-    );
+    assert!(lines.iter().zip(expected).all(|(line, text)| line.contains(text)), "{report}");
     assert_eq!(tree(&members[0].data_dir), before);
 }
 
@@ -66,10 +57,7 @@ async fn a_member_of_any_version_with_other_data_is_reported() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, &etcd("etcd"), &[]).await;
-    Client::of(&members[2])
-        .await
-        .put("key", b"a-sound-value", 0)
-        .await;
+    Client::of(&members[2]).await.put("key", b"a-sound-value", 0).await;
     members[2].stop().await;
     let path = members[2].data_dir.join("member/snap/db");
     let mut bytes = std::fs::read(&path).unwrap();
@@ -98,15 +86,9 @@ async fn a_full_disk_is_reported() {
         "mount -t tmpfs -o size=200m none small; cp -a m0/member small; {} check-adoption --data-dir small",
         kelson().display()
     );
-    shell(
-        scratch.path(),
-        &format!("mkdir small; ! unshare --mount sh -ec '{inside}' > report"),
-    );
+    shell(scratch.path(), &format!("mkdir small; ! unshare --mount sh -ec '{inside}' > report"));
     let report = std::fs::read_to_string(scratch.path().join("report")).unwrap();
-    assert!(
-        report.contains("free space: small has") && report.contains("needs 257 MiB"),
-        "{report}"
-    );
+    assert!(report.contains("free space: small has") && report.contains("needs 257 MiB"), "{report}");
 }
 
 #[tokio::test]
@@ -114,9 +96,7 @@ async fn a_full_disk_is_reported() {
 async fn v2_keys_are_reported_for_any_version_that_has_them() {
     let scratch = tempfile::tempdir().unwrap();
     let version = run(&etcd("etcd"), scratch.path(), "--version").unwrap();
-    let has_v2 = ["Version: 3.4", "Version: 3.5"]
-        .iter()
-        .any(|old| version.contains(old));
+    let has_v2 = ["Version: 3.4", "Version: 3.5"].iter().any(|old| version.contains(old));
     let flags = Vec::from_iter(has_v2.then_some("--enable-v2"));
     let mut member = crate::backup::shadow::lone_etcd(scratch.path(), "m", &flags).await;
     assert_eq!(check(&member, "").0, Some(0));

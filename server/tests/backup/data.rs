@@ -50,38 +50,19 @@ impl Client {
 
     /// Puts a key, repeating that during an election. Returns the revision.
     pub async fn put(&self, key: &str, value: &[u8], lease: i64) -> i64 {
-        let put = eventually("a put", async || {
-            self.kv().put(put_leased(key, value.to_vec(), lease)).await.ok()
-        });
+        let put =
+            eventually("a put", async || self.kv().put(put_leased(key, value.to_vec(), lease)).await.ok());
         put.await.into_inner().header.expect("a header").revision
     }
 
     pub async fn delete_prefix(&self, prefix: &str) -> i64 {
         let (key, range_end) = (prefix.to_owned().into(), format!("{prefix}~").into());
-        let deleted = self
-            .kv()
-            .delete_range(pb::DeleteRangeRequest {
-                key,
-                range_end,
-                prev_kv: false,
-            })
-            .await;
-        deleted
-            .expect("delete")
-            .into_inner()
-            .header
-            .expect("a header")
-            .revision
+        let deleted = self.kv().delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await;
+        deleted.expect("delete").into_inner().header.expect("a header").revision
     }
 
     pub async fn compact(&self, revision: i64) {
-        self.kv()
-            .compact(pb::CompactionRequest {
-                revision,
-                physical: true,
-            })
-            .await
-            .expect("compact");
+        self.kv().compact(pb::CompactionRequest { revision, physical: true }).await.expect("compact");
     }
 
     /// Writes `batches` transactions of 50 keys of 8 KB, and around them every kind of row: overwritten,
@@ -90,10 +71,7 @@ impl Client {
         self.put("first", b"old", 0).await;
         let mut leases = LeaseClient::new(self.0.clone());
         for (id, ttl) in LEASES.into_iter().chain([99]).zip(3000..) {
-            leases
-                .lease_grant(pb::LeaseGrantRequest { id, ttl })
-                .await
-                .expect("grant");
+            leases.lease_grant(pb::LeaseGrantRequest { id, ttl }).await.expect("grant");
             self.put(&format!("leased/{id}"), b"", id).await;
         }
         self.put("first", b"new", 0).await;
@@ -101,37 +79,22 @@ impl Client {
         self.compact(self.delete_prefix("again").await).await;
         for batch in 0..batches {
             let put = |key| put_leased(&format!("bulk/{}/{key}", batch % 9), vec![batch; 8000], 0);
-            let operation = |key| pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestPut(put(key))),
-            };
+            let operation =
+                |key| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(key))) };
             let success = (0..50).map(operation).collect();
-            self.kv()
-                .txn(pb::TxnRequest {
-                    success,
-                    ..Default::default()
-                })
-                .await
-                .expect("txn");
+            self.kv().txn(pb::TxnRequest { success, ..Default::default() }).await.expect("txn");
         }
         self.put("again", b"2", 0).await;
         self.put("large", &vec![0xab; 1_400_000], 0).await;
         self.delete_prefix("bulk/0/1").await;
-        leases
-            .lease_revoke(pb::LeaseRevokeRequest { id: 99 })
-            .await
-            .expect("revoke");
+        leases.lease_revoke(pb::LeaseRevokeRequest { id: 99 }).await.expect("revoke");
         self.put("first", b"newest", LEASES[0]).await;
     }
 
     /// The number and checksum of all keys at `revision`, or at the newest if it is 0.
     pub async fn keys_at(&self, revision: i64) -> (usize, u32) {
         let all = || Bytes::from_static(&[0]);
-        let request = pb::RangeRequest {
-            key: all(),
-            range_end: all(),
-            revision,
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { key: all(), range_end: all(), revision, ..Default::default() };
         let range = eventually("a range", async || self.kv().range(request.clone()).await.ok()).await;
         digest(&range.into_inner().kvs)
     }
@@ -139,34 +102,15 @@ impl Client {
     pub async fn state(&self) -> State {
         // Linearizable, so that the local reads below are current.
         let keys = self.keys_at(0).await;
-        let hashed = self
-            .maintenance()
-            .hash_kv(pb::HashKvRequest::default())
-            .await
-            .expect("HashKV")
-            .into_inner();
-        let (revision, oldest) = (
-            hashed.header.expect("a header").revision,
-            hashed.compact_revision.max(1),
-        );
+        let hashed =
+            self.maintenance().hash_kv(pb::HashKvRequest::default()).await.expect("HashKV").into_inner();
+        let (revision, oldest) = (hashed.header.expect("a header").revision, hashed.compact_revision.max(1));
         let mut client = LeaseClient::new(self.0.clone());
         let mut leases = Vec::new();
-        for lease in client
-            .lease_leases(pb::LeaseLeasesRequest {})
-            .await
-            .expect("leases")
-            .into_inner()
-            .leases
+        for lease in client.lease_leases(pb::LeaseLeasesRequest {}).await.expect("leases").into_inner().leases
         {
-            let request = pb::LeaseTimeToLiveRequest {
-                id: lease.id,
-                keys: true,
-            };
-            let mut lease = client
-                .lease_time_to_live(request)
-                .await
-                .expect("TTL")
-                .into_inner();
+            let request = pb::LeaseTimeToLiveRequest { id: lease.id, keys: true };
+            let mut lease = client.lease_time_to_live(request).await.expect("TTL").into_inner();
             lease.keys.sort();
             leases.push((lease.id, lease.granted_ttl, lease.keys));
         }
@@ -198,11 +142,7 @@ impl Client {
         let mut responses = client.watch(requests).await.expect("watch").into_inner();
         let (mut events, mut newest) = (Vec::new(), from - 1);
         while newest < to {
-            let response = responses
-                .message()
-                .await
-                .expect("events")
-                .expect("an open stream");
+            let response = responses.message().await.expect("events").expect("an open stream");
             assert!(!response.canceled, "{response:?}");
             if let Some(last) = response.events.last() {
                 let event: kelson_proto::mvccpb::Event =
@@ -216,28 +156,16 @@ impl Client {
 
     /// The member id, the cluster id and the alarms.
     pub async fn ids_and_alarms(&self) -> (u64, u64, Vec<pb::AlarmMember>) {
-        let response = self
-            .maintenance()
-            .alarm(pb::AlarmRequest::default())
-            .await
-            .expect("alarms")
-            .into_inner();
+        let response =
+            self.maintenance().alarm(pb::AlarmRequest::default()).await.expect("alarms").into_inner();
         // etcd 3.4 sends no header with the alarms.
-        let status = self
-            .maintenance()
-            .status(pb::StatusRequest {})
-            .await
-            .expect("status");
+        let status = self.maintenance().status(pb::StatusRequest {}).await.expect("status");
         let header = status.into_inner().header.expect("a header");
         (header.member_id, header.cluster_id, response.alarms)
     }
 
     pub async fn raise_alarm(&self) {
-        let request = pb::AlarmRequest {
-            action: 1,
-            member_id: 300,
-            alarm: 1,
-        };
+        let request = pb::AlarmRequest { action: 1, member_id: 300, alarm: 1 };
         self.maintenance().alarm(request).await.expect("alarm");
     }
 }
@@ -248,22 +176,12 @@ pub async fn state(member: &Member) -> State {
 
 /// Saves a snapshot of `member` in the scratch directory, and checks that the stream is framed as etcd's is.
 pub async fn save(member: &Member, name: &str) {
-    let stream = Client::of(member)
-        .await
-        .maintenance()
-        .snapshot(pb::SnapshotRequest {})
-        .await;
-    let messages = stream
-        .expect("snapshot")
-        .into_inner()
-        .map(|message| message.expect("a blob"));
+    let stream = Client::of(member).await.maintenance().snapshot(pb::SnapshotRequest {}).await;
+    let messages = stream.expect("snapshot").into_inner().map(|message| message.expect("a blob"));
     let messages: Vec<_> = messages.collect().await;
     let file: Vec<u8> = messages.iter().flat_map(|message| message.blob.clone()).collect();
     let (digest, blobs) = messages.split_last().expect("messages");
-    assert_eq!(
-        (digest.blob.len(), digest.remaining_bytes, file.len() % 512),
-        (32, 0, 32)
-    );
+    assert_eq!((digest.blob.len(), digest.remaining_bytes, file.len() % 512), (32, 0, 32));
     let mut remaining = file.len() - 32;
     // Empty messages keep the stream alive while the snapshot is measured.
     for message in blobs.iter().skip_while(|message| message.blob.is_empty()) {

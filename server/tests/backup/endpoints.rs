@@ -28,19 +28,12 @@ async fn run_on(members: &[&Member], line: &str) -> Result<String, String> {
 
 /// Saves `s.db` through `members`, and checks that it has come from `source`.
 async fn assert_saves_from(source: &Member, members: &[&Member], flags: &str) {
-    let saved = run_on(members, &format!("snapshot save s.db {flags}"))
-        .await
-        .expect("a snapshot");
+    let saved = run_on(members, &format!("snapshot save s.db {flags}")).await.expect("a snapshot");
     assert!(saved.contains(&format!("from {} ", source.client_url)), "{saved}");
 }
 
 async fn enable_auth(member: &Member) {
-    for line in [
-        "user add root:secret",
-        "role add root",
-        "user grant-role root root",
-        "auth enable",
-    ] {
+    for line in ["user add root:secret", "role add root", "user grant-role root root", "auth enable"] {
         run_on(&[member], line).await.expect(line);
     }
 }
@@ -74,16 +67,12 @@ async fn save_passes_over_only_a_frozen_endpoint_of_etcd() {
 /// Adds a learner to the cluster of `voter`, and waits until it knows the leader.
 async fn start_learner(voter: &Member, program: &Path) -> Member {
     let [mut learner] = cluster(&voter.scratch, "learner");
-    let added = eventually("the addition", async || {
-        voter.client().add_learner(&[&learner.peer_url]).await.ok()
-    })
-    .await;
+    let added =
+        eventually("the addition", async || voter.client().add_learner(&[&learner.peer_url]).await.ok())
+            .await;
     learner.initial_cluster = initial_cluster(&added, &learner.name);
     learner.start(program, &["--initial-cluster-state=existing"]);
-    eventually("a learner that serves", async || {
-        run_on(&[&learner], "snapshot save s.db").await.ok()
-    })
-    .await;
+    eventually("a learner that serves", async || run_on(&[&learner], "snapshot save s.db").await.ok()).await;
     learner
 }
 
@@ -98,9 +87,7 @@ async fn put_back_passes_over_a_learner(program: &Path) {
     assert_saves_from(voter, &[voter], "").await;
 
     let delete_and_put_back = async |flags: &str| {
-        run_on(&[voter], &format!("del key {flags}"))
-            .await
-            .expect("a deletion");
+        run_on(&[voter], &format!("del key {flags}")).await.expect("a deletion");
         let line = format!("snapshot put-back s.db --exact key --apply {flags}");
         run_on(&[learner, voter], &line).await.expect(&line);
         let read = run_on(&[voter], &format!("get key {flags}")).await;
@@ -111,10 +98,7 @@ async fn put_back_passes_over_a_learner(program: &Path) {
     delete_and_put_back(AS_ROOT).await;
 
     // A learner refuses logins, so with auth a snapshot comes from the next endpoint.
-    eventually("auth on the learner", async || {
-        run_on(&[learner], "snapshot save s.db").await.is_err()
-    })
-    .await;
+    eventually("auth on the learner", async || run_on(&[learner], "snapshot save s.db").await.is_err()).await;
     assert_saves_from(voter, &[learner, voter], AS_ROOT).await;
 }
 
@@ -138,14 +122,10 @@ async fn a_stale_snapshot_needs_no_quorum(program: &Path, has_auth: bool) {
         enable_auth(survivor).await;
     }
     lost.kill();
-    eventually("the loss of the leader", async || {
-        survivor.metric("etcd_server_has_leader").await == 0
-    })
-    .await;
+    eventually("the loss of the leader", async || survivor.metric("etcd_server_has_leader").await == 0).await;
     let user = if has_auth { AS_ROOT } else { "" };
-    let refusal = run_on(&[lost, survivor], &format!("snapshot save s.db {user}"))
-        .await
-        .expect_err("a refusal");
+    let refusal =
+        run_on(&[lost, survivor], &format!("snapshot save s.db {user}")).await.expect_err("a refusal");
     assert!(refusal.contains("no endpoint knows a leader"), "{refusal}");
     assert_saves_from(survivor, &[lost, survivor], &format!("--allow-stale {user}")).await;
 }

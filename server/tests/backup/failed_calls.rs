@@ -44,11 +44,7 @@ impl CuttingProxy {
                 }
             }
         });
-        Self {
-            url,
-            cuts,
-            _task: task,
-        }
+        Self { url, cuts, _task: task }
     }
 }
 
@@ -81,9 +77,7 @@ async fn member_without_widget(scratch: &Path) -> Member {
     member.start(&kelson(), &["--bcrypt-cost=4"]);
     member.ready().await;
     let client = Client::of(&member).await;
-    client
-        .put(CRD, &json("apiextensions.k8s.io/v1", "widgets", false), 0)
-        .await;
+    client.put(CRD, &json("apiextensions.k8s.io/v1", "widgets", false), 0).await;
     client.put(WIDGET, &json(WIDGET_VERSION, "w", false), 0).await;
     save(&member, "s.db").await;
     member.client().delete(WIDGET).await;
@@ -94,17 +88,9 @@ async fn member_without_widget(scratch: &Path) -> Member {
 async fn put_widget_back(scratch: &Path, url: &str, flags: &str) -> Result<String, String> {
     let line = format!("snapshot put-back s.db --exact {WIDGET} --apply --endpoints {url} {flags}");
     let mut command = tokio::process::Command::from(command_in(&kelson(), scratch));
-    let output = command
-        .args(line.split_whitespace())
-        .output()
-        .await
-        .expect("it starts");
+    let output = command.args(line.split_whitespace()).output().await.expect("it starts");
     let messages = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() {
-        Ok(messages)
-    } else {
-        Err(messages)
-    }
+    if output.status.success() { Ok(messages) } else { Err(messages) }
 }
 
 #[tokio::test]
@@ -117,9 +103,7 @@ async fn an_object_whose_crd_could_not_be_read_needs_force() {
     assert!(refusal.contains("cannot check the versions"), "{refusal}");
     assert_eq!(member.client().revision().await, revision);
 
-    put_widget_back(scratch.path(), &proxy.url, "--force")
-        .await
-        .unwrap();
+    put_widget_back(scratch.path(), &proxy.url, "--force").await.unwrap();
     assert_eq!(member.client().revision().await, revision + 1);
 }
 
@@ -135,16 +119,9 @@ async fn a_user_who_may_not_read_the_crd_is_only_warned() {
         "user add root:secret",
         "auth enable",
     ] {
-        run(
-            &kelson(),
-            scratch.path(),
-            &format!("{line} --endpoints {}", member.client_url),
-        )
-        .unwrap();
+        run(&kelson(), scratch.path(), &format!("{line} --endpoints {}", member.client_url)).unwrap();
     }
-    let warnings = put_widget_back(scratch.path(), &member.client_url, "--user shop:secret")
-        .await
-        .unwrap();
+    let warnings = put_widget_back(scratch.path(), &member.client_url, "--user shop:secret").await.unwrap();
     assert!(warnings.contains("cannot check the versions"), "{warnings}");
 }
 

@@ -16,11 +16,7 @@ const STALE: &str = "sending a stale snapshot";
 /// Requests a snapshot of `member` through `client`, and returns its revision.
 async fn snapshot_revision(member: &Member, client: &Client) -> Result<i64, tonic::Status> {
     let messages = client.maintenance().snapshot(pb::SnapshotRequest {}).await?;
-    let blobs: Vec<_> = messages
-        .into_inner()
-        .map_ok(|message| message.blob)
-        .try_collect()
-        .await?;
+    let blobs: Vec<_> = messages.into_inner().map_ok(|message| message.blob).try_collect().await?;
     fs::write(member.scratch.join("s.db"), blobs.concat()).expect("writable");
     let status = run(&kelson(), &member.scratch, "snapshot status s.db -w json").expect("a snapshot");
     Ok(number_after(&status, "\"revision\":"))
@@ -72,10 +68,7 @@ async fn a_follower_that_cannot_catch_up_refuses() {
     let (refusal, acknowledged) = refused.await;
     assert_eq!(refusal.code(), tonic::Code::Unavailable);
     assert!(refusal.message().contains("has not caught up"), "{refusal}");
-    let revision = eventually("a snapshot", async || {
-        snapshot_revision(follower, &reader).await.ok()
-    })
-    .await;
+    let revision = eventually("a snapshot", async || snapshot_revision(follower, &reader).await.ok()).await;
     assert_eq!(revision, acknowledged);
     assert!(!follower.log().contains(STALE));
 }
@@ -106,14 +99,8 @@ async fn a_deposed_leader_catches_up_first_and_a_member_without_a_leader_refuses
     let reader = Client::of(&members[0]).await;
     members[1..].iter_mut().for_each(Member::kill);
     let refusal = snapshot_revision(&members[0], &reader).await.unwrap_err();
-    assert!(
-        refusal.message().contains("kelson snapshot save --allow-stale"),
-        "{refusal}"
-    );
-    let line = format!(
-        "snapshot save s.db --allow-stale --endpoints {}",
-        members[0].client_url
-    );
+    assert!(refusal.message().contains("kelson snapshot save --allow-stale"), "{refusal}");
+    let line = format!("snapshot save s.db --allow-stale --endpoints {}", members[0].client_url);
     run(&kelson(), scratch.path(), &line).unwrap();
     let status = run(&kelson(), scratch.path(), "snapshot status s.db -w json").unwrap();
     assert_eq!(number_after(&status, "\"revision\":"), acknowledged);
@@ -126,9 +113,7 @@ async fn save_refuses_a_member_that_still_takes_itself_for_the_leader_unless_it_
     let mut members = cluster::<3>(scratch.path(), "m");
     start_all(&mut members, &kelson(), &[]).await;
     leader_first(&mut members).await;
-    members[1..]
-        .iter()
-        .for_each(|member| member.signal(libc::SIGSTOP));
+    members[1..].iter().for_each(|member| member.signal(libc::SIGSTOP));
     let line = format!("snapshot save s.db --endpoints {}", members[0].client_url);
     let refusal = run(&kelson(), scratch.path(), &line).unwrap_err();
     assert!(refusal.contains("--allow-stale saves it anyway"), "{refusal}");

@@ -20,14 +20,9 @@ const SNAPSHOT_COUNTS: [&str; 2] = ["--snapshot-count=100000", "--snapshot-count
 /// The id, role and peer URLs of each member.
 async fn members_of(member: &Member) -> Vec<(u64, bool, Vec<String>)> {
     let mut client = ClusterClient::new(member.channel().await);
-    let list = client
-        .member_list(pb::MemberListRequest::default())
-        .await
-        .expect("members");
+    let list = client.member_list(pb::MemberListRequest::default()).await.expect("members");
     let list = list.into_inner().members.into_iter();
-    let mut list: Vec<_> = list
-        .map(|member| (member.id, member.is_learner, member.peer_ur_ls))
-        .collect();
+    let mut list: Vec<_> = list.map(|member| (member.id, member.is_learner, member.peer_ur_ls)).collect();
     list.sort();
     list
 }
@@ -70,35 +65,21 @@ async fn a_cluster_of_any_version_that_grew_through_a_learner_and_changed_a_url_
         second.initial_cluster = format!("{},{}={}", first.initial_cluster, second.name, second.peer_url);
         let mut client = ClusterClient::new(first.channel().await);
         let mut add = async |url: &String| {
-            let request = pb::MemberAddRequest {
-                peer_ur_ls: vec![url.clone()],
-                is_learner: true,
-            };
+            let request = pb::MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: true };
             // etcd 3.4 drops a change that closely follows another.
             let added = eventually("the addition", async || {
-                timeout(Duration::from_secs(5), client.member_add(request.clone()))
-                    .await
-                    .ok()?
-                    .ok()
+                timeout(Duration::from_secs(5), client.member_add(request.clone())).await.ok()?.ok()
             })
             .await;
             added.into_inner().member.unwrap().id
         };
-        etcdctl(
-            &first,
-            &format!("member remove {:x}", add(&elsewhere.peer_url).await),
-        )
-        .unwrap();
+        etcdctl(&first, &format!("member remove {:x}", add(&elsewhere.peer_url).await)).unwrap();
         let id = add(&second.peer_url).await;
         second.start(&etcd("etcd"), &[flag, "--initial-cluster-state=existing"]);
         second.ready().await;
         let promote = format!("member promote {id:x}");
         eventually("the promotion", async || etcdctl(&first, &promote).ok()).await;
-        etcdctl(
-            &first,
-            &format!("member update {id:x} --peer-urls {}", elsewhere.peer_url),
-        )
-        .unwrap();
+        etcdctl(&first, &format!("member update {id:x} --peer-urls {}", elsewhere.peer_url)).unwrap();
         second.kill();
         second.peer_url = elsewhere.peer_url.clone();
         second.start(&etcd("etcd"), &[flag]);
@@ -111,17 +92,11 @@ async fn a_cluster_of_any_version_that_grew_through_a_learner_and_changed_a_url_
 #[ignore = "needs etcd"]
 async fn the_damage_of_one_member_of_any_version_is_replaced_and_a_tie_is_refused() {
     let scratch = tempfile::tempdir().unwrap();
-    let (mut three, mut two) = (
-        cluster::<3>(scratch.path(), "three"),
-        cluster::<2>(scratch.path(), "two"),
-    );
+    let (mut three, mut two) = (cluster::<3>(scratch.path(), "three"), cluster::<2>(scratch.path(), "two"));
     let mut expected = Vec::new();
     for members in [&mut three[..], &mut two[..]] {
         start_all(members, &etcd("etcd"), &[]).await;
-        Client::of(&members[0])
-            .await
-            .put("victim", b"the-right-value", 0)
-            .await;
+        Client::of(&members[0]).await.put("victim", b"the-right-value", 0).await;
         let mut ids = Vec::new();
         for member in &*members {
             // A snapshot makes etcd commit.

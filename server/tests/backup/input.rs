@@ -27,9 +27,7 @@ fn zip(files: &[&[u8]]) -> Vec<u8> {
     let mut archive = zip::ZipWriter::new_stream(Vec::new());
     let options = SimpleFileOptions::default().compression_method(zip::CompressionMethod::Deflated);
     for (number, content) in files.iter().enumerate() {
-        archive
-            .start_file(format!("on-demand-{number}"), options)
-            .expect("memory");
+        archive.start_file(format!("on-demand-{number}"), options).expect("memory");
         archive.write_all(content).expect("memory");
     }
     archive.finish().expect("memory").into_inner()
@@ -64,11 +62,7 @@ async fn every_format_is_read_from_a_file_and_from_a_pipe() {
         fs::write(directory.join(name), bytes).unwrap();
         let before = tree(&directory);
         for file in [name, "-", "/dev/stdin"] {
-            assert_eq!(
-                piped(&directory, name, &format!("history {file}")).unwrap(),
-                history,
-                "{name}"
-            );
+            assert_eq!(piped(&directory, name, &format!("history {file}")).unwrap(), history, "{name}");
         }
         piped(&directory, name, &format!("restore - --data-dir ../{name}-piped")).unwrap();
         assert_eq!(tree(&directory), before, "{name}");
@@ -79,10 +73,7 @@ async fn every_format_is_read_from_a_file_and_from_a_pipe() {
         // The record of the newest segment is named after the member's id.
         let is_common = |name: &PathBuf| !name.to_string_lossy().contains("newest-");
         let names = |path: &Path| tree(path).into_keys().filter(is_common).collect::<Vec<_>>();
-        assert_eq!(
-            names(&copy[0].data_dir),
-            names(&scratch.path().join("plain-piped"))
-        );
+        assert_eq!(names(&copy[0].data_dir), names(&scratch.path().join("plain-piped")));
         start_all(&mut copy, &kelson(), &[]).await;
         assert_eq!(state(&copy[0]).await, expected, "{name}");
     }
@@ -116,17 +107,9 @@ async fn bad_or_excessive_content_is_refused_and_leaves_nothing() {
     ] {
         fs::write(directory.join("input"), bytes).unwrap();
         let before = tree(&directory);
-        for line in [
-            "restore input --data-dir new/data",
-            "restore - --data-dir new/data",
-            "status -",
-        ] {
-            let error = piped(
-                &directory,
-                "input",
-                &format!("{line} --max-unpacked-bytes 8000000"),
-            )
-            .unwrap_err();
+        for line in ["restore input --data-dir new/data", "restore - --data-dir new/data", "status -"] {
+            let error =
+                piped(&directory, "input", &format!("{line} --max-unpacked-bytes 8000000")).unwrap_err();
             assert!(error.contains(expected), "{line}, {expected}: {error}");
             assert_eq!(tree(&directory), before, "{line}, {expected}");
         }

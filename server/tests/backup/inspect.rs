@@ -35,15 +35,9 @@ async fn keys_are_counted_by_form(program: &Path) {
         ("/registry/secrets/shop/a", encrypted("key1")),
         ("/registry/secrets/shop/plain", protobuf(MARKER, false)),
         ("/registry/pods/shop/p", protobuf(MARKER, false)),
-        (
-            "/registry/pods/shop/cbor",
-            [b"\xd9\xd9\xf7", MARKER.as_bytes()].concat(),
-        ),
+        ("/registry/pods/shop/cbor", [b"\xd9\xd9\xf7", MARKER.as_bytes()].concat()),
         ("/app/users/a/b", MARKER.into()),
-        (
-            "/app/odd",
-            objects::json(&format!("\\u001b{}{MARKER}", "v".repeat(300)), "", false),
-        ),
+        ("/app/odd", objects::json(&format!("\\u001b{}{MARKER}", "v".repeat(300)), "", false)),
         ("flat", MARKER.into()),
     ] {
         client.put(key, &value, 0).await;
@@ -52,16 +46,9 @@ async fn keys_are_counted_by_form(program: &Path) {
     save(&member, "s.db").await;
     let inspect = |flags: &[&str]| {
         let mut command = command_in(&kelson(), scratch.path());
-        let output = command
-            .args(["snapshot", "inspect", "s.db"])
-            .args(flags)
-            .output()
-            .expect("it starts");
+        let output = command.args(["snapshot", "inspect", "s.db"]).args(flags).output().expect("it starts");
         let texts = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
-        assert!(
-            output.status.success() && !texts.concat().contains(MARKER),
-            "{output:?}"
-        );
+        assert!(output.status.success() && !texts.concat().contains(MARKER), "{output:?}");
         texts
     };
     let report = |flags: &[&str]| -> Value {
@@ -69,14 +56,7 @@ async fn keys_are_counted_by_form(program: &Path) {
     };
     let forms = |report: &Value| -> Value {
         let groups = report["prefixes"].as_array().expect("a list").iter();
-        groups
-            .map(|group| {
-                (
-                    group["prefix"].as_str().expect("a text"),
-                    group["stored_as"].clone(),
-                )
-            })
-            .collect()
+        groups.map(|group| (group["prefix"].as_str().expect("a text"), group["stored_as"].clone())).collect()
     };
 
     let all = report(&[]);
@@ -97,28 +77,16 @@ async fn keys_are_counted_by_form(program: &Path) {
     assert_eq!(all["most_history"], most);
     let under_app = report(&["--prefix", "/app/users/", "--etcd-prefix", "/app/users"]);
     assert_eq!(forms(&under_app), json!({"/app/users/a/": {"other": 1}}));
-    assert_eq!(
-        report(&["--prefix", "/nothing"]),
-        json!({"prefixes": [], "most_history": null})
-    );
+    assert_eq!(report(&["--prefix", "/nothing"]), json!({"prefixes": [], "most_history": null}));
 
     let [table, _] = inspect(&[]);
+    assert!(table.contains("  example.com/v2 2; example.com/v1 1\n"), "{table}");
     assert!(
-        table.contains("  example.com/v2 2; example.com/v1 1\n"),
-        "{table}"
-    );
-    assert!(
-        table.ends_with(&format!(
-            "\n\nMost history: {WIDGET}, 3 revisions, {} B\n",
-            2 * bytes
-        )),
+        table.ends_with(&format!("\n\nMost history: {WIDGET}, 3 revisions, {} B\n", 2 * bytes)),
         "{table}"
     );
     for (form, keys) in [
-        (
-            "aescbc:v1:key1",
-            "/registry/secrets/shop/a\n/registry/secrets/shop/b\\x0a\n",
-        ),
+        ("aescbc:v1:key1", "/registry/secrets/shop/a\n/registry/secrets/shop/b\\x0a\n"),
         ("v1, not encrypted", "/registry/secrets/shop/plain\n"),
         ("v1", "/registry/pods/shop/p\n/registry/secrets/shop/plain\n"),
     ] {
@@ -131,10 +99,7 @@ async fn keys_are_counted_by_form(program: &Path) {
     );
     assert_eq!(
         inspect(&["--stored-as", "aescbc:v1:key0", "--prefix", "/registry/secrets/"]),
-        [
-            "",
-            "keys listed: 0; forms that exist: aescbc:v1:key1; v1, not encrypted\n"
-        ]
+        ["", "keys listed: 0; forms that exist: aescbc:v1:key1; v1, not encrypted\n"]
     );
 }
 

@@ -14,10 +14,7 @@ async fn a_snapshot_leaves_out_the_checkpoint_of_a_lease() {
     start_all(&mut source, &kelson(), &["--lease-checkpoint-interval=1s"]).await;
     let client = source[0].client();
     let id = client.grant(TTL).await;
-    eventually("an older lease", async || {
-        client.time_to_live(id).await.unwrap().ttl < TTL - 6
-    })
-    .await;
+    eventually("an older lease", async || client.time_to_live(id).await.unwrap().ttl < TTL - 6).await;
     save(&source[0], "s.db").await;
 
     let mut restored = cluster::<1>(scratch.path(), "m");

@@ -18,9 +18,7 @@ fn tool(member: &Member, line: &str) -> Command {
     let mut command = command_in(&kelson(), &member.scratch);
     command.args(line.split_whitespace());
     command.arg("--data-dir").arg(&member.data_dir);
-    command
-        .arg("--wal-dir")
-        .arg(member.wal_dir.clone().unwrap_or_default());
+    command.arg("--wal-dir").arg(member.wal_dir.clone().unwrap_or_default());
     command
 }
 
@@ -65,9 +63,7 @@ async fn finish_as_told(member: &mut Member, line: &str) {
         return;
     }
     let log = member.refusal(&kelson()).await;
-    let command = log
-        .split_once("run `kelson ")
-        .and_then(|(_, rest)| rest.split_once('`'));
+    let command = log.split_once("run `kelson ").and_then(|(_, rest)| rest.split_once('`'));
     let command = command.expect(&log).0.replace("\\\"", "\"");
     shell(Path::new("/"), &format!("{} {command}", kelson().display()));
 }
@@ -123,11 +119,7 @@ async fn an_undo_that_crashes_at_any_step_puts_back_the_same_files() {
             assert_eq!(found, etcds);
             let export = "snapshot export e.db --data-dir";
             let kept = member.data_dir.join("member.kelson.1/snap/db");
-            let exported = outcome(
-                command_in(&kelson(), &member.scratch)
-                    .args(export.split(' '))
-                    .arg(kept),
-            );
+            let exported = outcome(command_in(&kelson(), &member.scratch).args(export.split(' ')).arg(kept));
             assert!(exported.unwrap().contains(&format!("revision {lost} ")));
             fs::remove_file(member.scratch.join("e.db")).unwrap();
         };
@@ -148,10 +140,7 @@ async fn a_leave_that_finds_an_undo_or_cannot_use_its_file_does_not_report_succe
     outcome(&mut tool(&member, "snapshot export newest.db")).unwrap();
     outcome(tool(&member, "leave --undo").env("GOFAIL_FAILPOINTS", "exchangeAfterMove=panic")).unwrap_err();
     let error = leave(&member, "").unwrap_err();
-    assert!(
-        error.contains("lack the writes") && error.contains("member.kelson.1"),
-        "{error}"
-    );
+    assert!(error.contains("lack the writes") && error.contains("member.kelson.1"), "{error}");
 
     // Without the record of the first leave, these are etcd's own files.
     fs::remove_file(member.data_dir.join("member/left")).unwrap();
@@ -162,9 +151,7 @@ async fn a_leave_that_finds_an_undo_or_cannot_use_its_file_does_not_report_succe
         restart(&mut member, &kelson()).await;
         Client::of(&member).await.put("lost", b"v", 0).await;
         member.stop().await;
-        drop(outcome(
-            tool(&member, "leave --undo").env("GOFAIL_FAILPOINTS", point),
-        ));
+        drop(outcome(tool(&member, "leave --undo").env("GOFAIL_FAILPOINTS", point)));
         assert!(!member.data_dir.join("member/identity").exists(), "{point}");
     }
 }
@@ -177,19 +164,12 @@ async fn a_member_that_has_logged_nothing_since_its_adoption_gets_etcds_files_ba
     member.kill();
     let id = cluster_id(&leave(&member, "").unwrap());
     let etcds = tree(&member.data_dir.join("member"));
-    for point in [
-        "importAfterSetAside",
-        "importAfterMoveSegment",
-        "importAfterInstall",
-    ] {
+    for point in ["importAfterSetAside", "importAfterMoveSegment", "importAfterInstall"] {
         let mut crashing = command_in(&kelson(), scratch.path());
         member.start_with(crashing.env("GOFAIL_FAILPOINTS", format!("{point}=panic")));
         assert!(!member.ended().await.success());
         let output = leave(&member, "").unwrap();
-        assert!(
-            output.contains("put back") && !output.contains("lost"),
-            "{output}"
-        );
+        assert!(output.contains("put back") && !output.contains("lost"), "{output}");
         assert_eq!(cluster_id(&output), id);
         assert_eq!(tree(&member.data_dir.join("member")), etcds, "{point}");
     }
@@ -199,21 +179,12 @@ async fn a_member_that_has_logged_nothing_since_its_adoption_gets_etcds_files_ba
     member.kill();
     shell(scratch.path(), "mkdir copy; cp -a it* wal copy");
     let output = leave(&member, "--undo").unwrap();
-    let loss = format!(
-        "has revision {}, and Kelson had revision {revision}\n",
-        revision - 1
-    );
+    let loss = format!("has revision {}, and Kelson had revision {revision}\n", revision - 1);
     assert!(output.contains(&loss), "{output}");
 
-    (member.data_dir, member.wal_dir) = (
-        scratch.path().join("copy/it's data"),
-        Some(scratch.path().join("copy/wal")),
-    );
-    assert!(
-        leave(&member, "")
-            .unwrap()
-            .contains(&format!("revision {revision},"))
-    );
+    (member.data_dir, member.wal_dir) =
+        (scratch.path().join("copy/it's data"), Some(scratch.path().join("copy/wal")));
+    assert!(leave(&member, "").unwrap().contains(&format!("revision {revision},")));
     assert_refused(&member, "--undo", "does not take back");
 }
 
@@ -225,15 +196,10 @@ async fn members_with_other_data_get_other_cluster_ids_until_all_take_the_newest
     start_all(&mut members, &kelson(), &[]).await;
     Client::of(&members[0]).await.fill(0).await;
     members[0].kill();
-    Client::of(&members[1])
-        .await
-        .put("acknowledged", b"by two", 0)
-        .await;
+    Client::of(&members[1]).await.put("acknowledged", b"by two", 0).await;
     let expected = state(&members[1]).await;
     members.iter_mut().for_each(Member::kill);
-    let ids = members
-        .each_ref()
-        .map(|member| cluster_id(&leave(member, "").unwrap()));
+    let ids = members.each_ref().map(|member| cluster_id(&leave(member, "").unwrap()));
     assert!(ids[0] != ids[1] && ids[1] == ids[2], "{ids:?}");
 
     let mut exports = [0, 1, 2].map(|index| {
@@ -325,10 +291,7 @@ async fn a_directory_that_may_lack_acknowledged_writes_is_refused_unchanged() {
     Client::of(&member).await.put("k", b"newer", 0).await;
     member.kill();
 
-    shell(
-        scratch.path(),
-        "head -c $(($(wc -c < old.db) - 32)) old.db > cut.db; : > empty.db",
-    );
+    shell(scratch.path(), "head -c $(($(wc -c < old.db) - 32)) old.db > cut.db; : > empty.db");
     for (line, why) in [
         ("old.db", "older than this member's log"),
         ("other.db", "another history"),
@@ -349,11 +312,7 @@ async fn a_directory_that_may_lack_acknowledged_writes_is_refused_unchanged() {
     }
     fs::create_dir(scratch.path().join("empty")).unwrap();
     for (directory, why) in [("empty", "holds no member"), ("missing", "no such directory")] {
-        let error = run(
-            &kelson(),
-            scratch.path(),
-            &format!("leave --data-dir {directory}"),
-        );
+        let error = run(&kelson(), scratch.path(), &format!("leave --data-dir {directory}"));
         assert!(error.unwrap_err().contains(why));
     }
     assert!(tree(&scratch.path().join("empty")).is_empty() && !scratch.path().join("missing").exists());
@@ -376,11 +335,7 @@ async fn an_encrypted_member_leaves_with_its_key_a_warning_and_its_owner() {
     shell(scratch.path(), "[ $(id -u) != 0 ] || chown -R 4242:4243 m0 wal");
     let owner = |path: &Path| path.metadata().map(|file| (file.uid(), file.gid())).unwrap();
     let before = owner(&member.data_dir);
-    assert!(
-        leave(&member, "--encryption-key-file=keys")
-            .unwrap()
-            .contains("plaintext")
-    );
+    assert!(leave(&member, "--encryption-key-file=keys").unwrap().contains("plaintext"));
     for path in files(&member).keys() {
         assert_eq!(owner(path), before, "{path:?}");
     }
@@ -409,10 +364,7 @@ async fn etcd_of_any_version_serves_what_has_left_with_a_learner_and_users_and_i
         assert_eq!(state(member).await, expected);
     }
     members.iter_mut().for_each(Member::kill);
-    let ids: Vec<_> = members
-        .iter()
-        .map(|member| cluster_id(&leave(member, "").unwrap()))
-        .collect();
+    let ids: Vec<_> = members.iter().map(|member| cluster_id(&leave(member, "").unwrap())).collect();
     assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
 
     start_all(&mut members, &etcd("etcd"), &[]).await;
@@ -420,16 +372,9 @@ async fn etcd_of_any_version_serves_what_has_left_with_a_learner_and_users_and_i
     for member in &members[..3] {
         assert_eq!(state(member).await, expected);
     }
-    assert!(
-        leave(&members[0], "")
-            .unwrap_err()
-            .contains("stop the member first")
-    );
+    assert!(leave(&members[0], "").unwrap_err().contains("stop the member first"));
     let client = members[0].client();
-    eventually("the promotion", async || {
-        client.promote_member(learner).await.ok()
-    })
-    .await;
+    eventually("the promotion", async || client.promote_member(learner).await.ok()).await;
     let added = add_learner(&mut members, "added", &etcd("etcd")).await;
     eventually("the promotion", async || client.promote_member(added).await.ok()).await;
     auth::etcdctl(&members[0], "auth enable").unwrap();
@@ -460,14 +405,9 @@ async fn add_learner(members: &mut Vec<Member>, name: &str, program: &Path) -> u
     for member in &*members {
         learner.initial_cluster += &format!(",{}={}", member.name, member.peer_url);
     }
-    let add = pb::MemberAddRequest {
-        peer_ur_ls: vec![learner.peer_url.clone()],
-        is_learner: true,
-    };
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![learner.peer_url.clone()], is_learner: true };
     let client = members[0].client();
-    let added = eventually("the addition", async || {
-        client.cluster().member_add(add.clone()).await.ok()
-    });
+    let added = eventually("the addition", async || client.cluster().member_add(add.clone()).await.ok());
     let id = added.await.into_inner().member.expect("a member").id;
     learner.start(program, &["--initial-cluster-state=existing"]);
     learner.ready().await;
@@ -506,10 +446,7 @@ async fn a_cluster_with_a_witness_goes_back_to_etcd() {
     start_all(&mut members, &kelson(), &[]).await;
     let revision = Client::of(&members[0]).await.put("k", b"v", 0).await;
     let etcdctl = crate::backup::tools::etcd("etcdctl");
-    let line = format!(
-        "--endpoints={} endpoint health --cluster -w json",
-        members[0].client_url
-    );
+    let line = format!("--endpoints={} endpoint health --cluster -w json", members[0].client_url);
     let health = crate::backup::tools::run(&etcdctl, scratch.path(), &line).unwrap();
     assert_eq!(health.matches(r#""health":true"#).count(), 2, "{health}");
     for member in &members {

@@ -24,11 +24,7 @@ struct Runbook {
 
 impl Runbook {
     fn new(text: &str) -> Self {
-        Self {
-            page: Page::new(text, "sh"),
-            revision: 0,
-            new_revision: 0,
-        }
+        Self { page: Page::new(text, "sh"), revision: 0, new_revision: 0 }
     }
 
     /// Runs the block `name` for each of `members`. Returns the output.
@@ -65,11 +61,7 @@ impl Runbook {
     fn shell(&self, block: &str, member: &Member) -> Command {
         let directories =
             [kelson(), etcd("etcd")].map(|path| path.parent().expect("a file").display().to_string());
-        let path = format!(
-            "{}:{}",
-            directories.join(":"),
-            std::env::var("PATH").expect("PATH")
-        );
+        let path = format!("{}:{}", directories.join(":"), std::env::var("PATH").expect("PATH"));
         let own = |extension| member.scratch.join(&member.name).with_extension(extension);
         let mut shell = command_in(Path::new("sh"), &member.scratch);
         shell
@@ -87,13 +79,7 @@ impl Runbook {
                 ("PEER_URL", &member.peer_url),
                 ("CLUSTER", &member.initial_cluster),
                 ("REVISION", &self.revision.to_string()),
-                (
-                    "PID",
-                    &member
-                        .process()
-                        .map(|it| it.pid().to_string())
-                        .unwrap_or_default(),
-                ),
+                ("PID", &member.process().map(|it| it.pid().to_string()).unwrap_or_default()),
             ]);
         shell
     }
@@ -116,16 +102,8 @@ async fn back_up_and_restore() {
     let client = Client::of(&members[0]).await;
     client.fill(1).await;
     let saved = client.keys_at(0).await;
-    assert!(
-        runbook
-            .run("Take a snapshot 1", &members[1..2])
-            .contains("TOTAL KEYS")
-    );
-    assert!(
-        runbook
-            .run("Inspect a snapshot 1", &members[1..2])
-            .contains("\nbulk/0/ ")
-    );
+    assert!(runbook.run("Take a snapshot 1", &members[1..2]).contains("TOTAL KEYS"));
+    assert!(runbook.run("Inspect a snapshot 1", &members[1..2]).contains("\nbulk/0/ "));
     client.put("after", b"the backup", 0).await;
     stop_all(&mut members).await;
     runbook.choose_revision(&members).await;
@@ -141,10 +119,7 @@ async fn back_up_and_restore() {
     }
     let mut seen = client.delete_prefix("/registry/").await;
     // The production guide exports the endpoints of all members.
-    let endpoints = members
-        .each_ref()
-        .map(|member| member.client_url.as_str())
-        .join(",");
+    let endpoints = members.each_ref().map(|member| member.client_url.as_str()).join(",");
     let block = runbook.page.block("Restore to a revision 1");
     assert!(
         runbook
@@ -161,10 +136,7 @@ async fn back_up_and_restore() {
             let restored = state(member).await;
             assert!(restored.keys == wanted && restored.compact_revision > seen);
         }
-        seen = Client::of(&members[0])
-            .await
-            .put("after", b"the rollback", 0)
-            .await;
+        seen = Client::of(&members[0]).await.put("after", b"the rollback", 0).await;
     }
 
     stop_all(&mut members).await;
@@ -191,17 +163,9 @@ async fn move_from_etcd_and_back() {
     let original = state(&members[0]).await;
     runbook.revision = original.revision;
     let hash = original.hash_kv.to_string();
-    assert_eq!(
-        runbook
-            .run("Migrate by hand 1", &members)
-            .matches("free space: ok")
-            .count(),
-        3
-    );
+    assert_eq!(runbook.run("Migrate by hand 1", &members).matches("free space: ok").count(), 3);
     let block = format!("exec {}", runbook.page.block("Try Kelson with a shadow 1"));
-    let shadows = members
-        .each_ref()
-        .map(|member| Shadow::spawn(member, &mut runbook.shell(&block, member)));
+    let shadows = members.each_ref().map(|member| Shadow::spawn(member, &mut runbook.shell(&block, member)));
     assert!(runbook.run("Migrate by hand 2", &members[..1]).contains(&hash));
     for mut shadow in shadows {
         shadow.prints(EQUAL).await;
@@ -216,17 +180,8 @@ async fn move_from_etcd_and_back() {
         member.ready().await;
         assert!(member.log().contains(TAKEN));
     }
-    Client::of(&members[1])
-        .await
-        .put("written", b"to Kelson", 0)
-        .await;
-    assert_eq!(
-        runbook
-            .run("Migrate by hand 3", &members[..1])
-            .matches(&hash)
-            .count(),
-        3
-    );
+    Client::of(&members[1]).await.put("written", b"to Kelson", 0).await;
+    assert_eq!(runbook.run("Migrate by hand 3", &members[..1]).matches(&hash).count(), 3);
 
     members[0].kill();
     Client::of(&members[1]).await.put("missed", b"by one", 0).await;
@@ -234,11 +189,7 @@ async fn move_from_etcd_and_back() {
     stop_all(&mut members[1..]).await;
     shell(scratch.path(), "mkdir copy; cp -a m0 m1 m2 wal copy");
     let ids = |output: &str| -> Vec<_> {
-        output
-            .lines()
-            .filter(|line| line.starts_with("member "))
-            .map(cluster_id)
-            .collect()
+        output.lines().filter(|line| line.starts_with("member ")).map(cluster_id).collect()
     };
     let output = runbook.run_twice("Roll back by hand 1", &members);
     assert_ne!(ids(&output)[0], ids(&output)[1]);

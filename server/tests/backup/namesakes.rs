@@ -33,12 +33,7 @@ struct Story {
 
 fn story(old: &[&Object], present: &[&Object], flags: &'static str, outcome: Outcome) -> Story {
     let owned = |objects: &[&Object]| objects.iter().copied().cloned().collect();
-    Story {
-        old: owned(old),
-        present: owned(present),
-        flags,
-        outcome,
-    }
+    Story { old: owned(old), present: owned(present), flags, outcome }
 }
 
 /// Returns an object with `fields`. `key` is below `/registry`, unless it begins with a slash.
@@ -66,10 +61,7 @@ fn twice(key: &str) -> [Object; 2] {
 }
 
 fn encrypted(key: &str, content: &str) -> Object {
-    (
-        rooted(key),
-        format!("k8s:enc:aescbc:v1:key:{content}").into_bytes(),
-    )
+    (rooted(key), format!("k8s:enc:aescbc:v1:key:{content}").into_bytes())
 }
 
 /// Returns an object whose uid is its key. Each of `owners` is `API_VERSION KIND UID`.
@@ -98,11 +90,7 @@ fn volume(policy: &str, claim_uid: &str) -> Object {
 
 fn definition(uid: &str) -> Object {
     let key = "apiextensions.k8s.io/customresourcedefinitions/redis.example.com";
-    object(
-        key,
-        uid,
-        json!({"spec": {"names": {"kind": "Redis"}, "scope": "Namespaced"}}),
-    )
+    object(key, uid, json!({"spec": {"names": {"kind": "Redis"}, "scope": "Namespaced"}}))
 }
 
 #[rustfmt::skip]
@@ -247,12 +235,8 @@ impl Stories {
     /// Writes the old objects of one story after the other.
     pub async fn write(member: &Member) -> Self {
         let client = Client::of(member).await;
-        let groups = [
-            stories_of_volumes,
-            stories_of_recreated_owners,
-            stories_of_orphans,
-            stories_of_clusters,
-        ];
+        let groups =
+            [stories_of_volumes, stories_of_recreated_owners, stories_of_orphans, stories_of_clusters];
         let mut stories = Vec::new();
         for story in groups.iter().flat_map(|group| group()) {
             let revision = replace_all(&client, &story.old).await;
@@ -272,28 +256,16 @@ impl Stories {
             let Story { flags, outcome, .. } = story;
             let before = replace_all(&client, &story.present).await;
             let run = |more: &str| {
-                let line = format!(
-                    "--endpoints {} --revision {revision} --apply {flags} {more}",
-                    member.client_url
-                );
-                let output = put_back()
-                    .args(line.split_whitespace())
-                    .output()
-                    .expect("it starts");
-                (
-                    output.status.success(),
-                    String::from_utf8_lossy(&output.stderr).into_owned(),
-                )
+                let line =
+                    format!("--endpoints {} --revision {revision} --apply {flags} {more}", member.client_url);
+                let output = put_back().args(line.split_whitespace()).output().expect("it starts");
+                (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
             };
             let (has_succeeded, said) = run("");
             let context = format!("story {number}, {flags}, {outcome:?}: {said}");
             let must_write = !matches!(outcome, Refuses(_));
             let has_written = member.client().revision().await > before;
-            assert_eq!(
-                (has_succeeded, has_written),
-                (must_write, must_write),
-                "{context}"
-            );
+            assert_eq!((has_succeeded, has_written), (must_write, must_write), "{context}");
             match outcome {
                 Writes => assert_eq!(said.matches("warning").count(), 1, "{context}"),
                 Warns(text) => assert!(said.contains(text), "{context}"),

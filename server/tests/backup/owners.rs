@@ -17,10 +17,8 @@ async fn root_keeps_what_it_starts_or_restores_in_a_containers_new_volume() {
     if !rustix::process::geteuid().is_root() {
         return skip("root");
     }
-    let (scratch, new_volume) = (
-        tempfile::tempdir().unwrap(),
-        "rm -rf m0; mkdir -m 770 m0; chown 65532:0 m0",
-    );
+    let (scratch, new_volume) =
+        (tempfile::tempdir().unwrap(), "rm -rf m0; mkdir -m 770 m0; chown 65532:0 m0");
     let mut members = cluster::<1>(scratch.path(), "m");
     shell(scratch.path(), new_volume);
     for _ in 0..2 {
@@ -45,10 +43,7 @@ async fn root_gives_every_new_path_to_the_owner_of_an_existing_member() {
     let mut members = cluster::<1>(scratch.path(), "m");
     start_all(&mut members, &kelson(), &[]).await;
     members[0].stop().await;
-    shell(
-        scratch.path(),
-        "chown -R 12345 m0/member; mkdir roots; ln -s ../../roots m0/member/link",
-    );
+    shell(scratch.path(), "chown -R 12345 m0/member; mkdir roots; ln -s ../../roots m0/member/link");
     let archive = format!("--archive-url=file://{}/archive", scratch.path().display());
     let flags = [
         "--force-new-cluster",
@@ -62,16 +57,10 @@ async fn root_gives_every_new_path_to_the_owner_of_an_existing_member() {
     start_all(&mut members, &kelson(), &flags).await;
     members[0].client().put("k", "v").await;
     for files in ["backups -name *.db", "archive -path */base/*.zst"] {
-        eventually(files, async || {
-            find(scratch.path(), files).is_ok_and(|found| !found.is_empty())
-        })
-        .await;
+        eventually(files, async || find(scratch.path(), files).is_ok_and(|found| !found.is_empty())).await;
     }
     members[0].stop().await;
-    let kept = find(
-        scratch.path(),
-        "m0/member backups logs archive roots ! -user 12345 ! -type l",
-    );
+    let kept = find(scratch.path(), "m0/member backups logs archive roots ! -user 12345 ! -type l");
     assert_eq!(kept.unwrap(), "roots\nroots/audit.log\n");
 }
 

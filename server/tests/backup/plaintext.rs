@@ -19,15 +19,8 @@ fn encrypted_member(scratch: &Path) -> [Member; 1] {
 }
 
 fn count_files(directory: &Path, ending: &str) -> usize {
-    let files = if directory.exists() {
-        tree(directory)
-    } else {
-        Default::default()
-    };
-    files
-        .keys()
-        .filter(|path| path.to_string_lossy().ends_with(ending))
-        .count()
+    let files = if directory.exists() { tree(directory) } else { Default::default() };
+    files.keys().filter(|path| path.to_string_lossy().ends_with(ending)).count()
 }
 
 #[tokio::test]
@@ -43,34 +36,21 @@ async fn only_a_new_destination_is_refused() {
         for heals in ["--self-heal=false", "--self-heal"] {
             members[0].start_with(command_in(&kelson(), scratch.path()).args(&flags).arg(heals));
             assert!(!members[0].ended().await.success());
-            assert!(
-                members[0].log().contains("--allow-plaintext-backups"),
-                "{}",
-                members[0].log()
-            );
+            assert!(members[0].log().contains("--allow-plaintext-backups"), "{}", members[0].log());
         }
         let backups = scratch.path().join("backups");
         assert_eq!(count_files(&backups, ending), 0);
 
         // The second start stands for one after an upgrade.
-        for flags in [
-            [&flags[..], &["--allow-plaintext-backups"]].concat(),
-            flags.clone(),
-        ] {
+        for flags in [[&flags[..], &["--allow-plaintext-backups"]].concat(), flags.clone()] {
             let before = backups.exists().then(|| tree(&backups));
             start_all(&mut members, &kelson(), &flags).await;
             members[0].client().put("k", "v").await;
             let has_new_backup = async || count_files(&backups, ending) > 0 && Some(tree(&backups)) != before;
             eventually("a backup", has_new_backup).await;
             let doctor = ["doctor", "--endpoints", &members[0].client_url];
-            let findings = command_in(&kelson(), scratch.path())
-                .args(doctor)
-                .output()
-                .unwrap()
-                .stdout;
-            let is_reported = String::from_utf8(findings)
-                .unwrap()
-                .contains("--archive-recipient");
+            let findings = command_in(&kelson(), scratch.path()).args(doctor).output().unwrap().stdout;
+            let is_reported = String::from_utf8(findings).unwrap().contains("--archive-recipient");
             assert_eq!(is_reported, !flags.contains(&"--allow-plaintext-backups"));
             members[0].stop().await;
         }
@@ -98,10 +78,7 @@ async fn an_emptied_directory_is_no_new_destination() {
             shell(scratch.path(), "rm -rf backups");
             start_all(&mut members, &kelson(), &flags).await;
             members[0].client().put("k", "v").await;
-            eventually("a backup", async || {
-                count_files(&scratch.path().join("backups"), ending) > 0
-            })
-            .await;
+            eventually("a backup", async || count_files(&scratch.path().join("backups"), ending) > 0).await;
             members[0].stop().await;
         }
     }
@@ -123,12 +100,7 @@ async fn a_restore_needs_a_key_to_replace_encrypted_data_and_unpacks_no_plaintex
     assert_eq!(tree(&scratch.path().join("m0")), before);
 
     shell(scratch.path(), "mv m0/member/snap/db lost.db");
-    assert!(
-        members[0]
-            .restore(&kelson(), "s.db --replace")
-            .unwrap_err()
-            .contains("--encryption-key-file")
-    );
+    assert!(members[0].restore(&kelson(), "s.db --replace").unwrap_err().contains("--encryption-key-file"));
     shell(scratch.path(), "mv lost.db m0/member/snap/db");
 
     let restore = members[0].restoring(&kelson(), &format!("- --replace {KEY}"));

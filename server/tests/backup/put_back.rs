@@ -33,20 +33,12 @@ async fn single(scratch: &Path, name: &str, program: &Path) -> Member {
 
 /// Returns all keys at `revision`, or at the newest if it is 0.
 async fn keys_at(member: &Member, revision: i64) -> Result<Vec<KeyValue>, Status> {
-    let range = member
-        .client()
-        .range(RangeRequest {
-            revision,
-            ..everything()
-        })
-        .await?;
+    let range = member.client().range(RangeRequest { revision, ..everything() }).await?;
     Ok(kv_pairs(&range.kvs))
 }
 
 fn values(keys: impl IntoIterator<Item = KeyValue>) -> BTreeMap<Bytes, (Bytes, i64)> {
-    keys.into_iter()
-        .map(|kv| (kv.key, (kv.value, kv.lease)))
-        .collect()
+    keys.into_iter().map(|kv| (kv.key, (kv.value, kv.lease))).collect()
 }
 
 /// Writes transactions of puts, deletions of ranges, revocations of a lease, and compactions.
@@ -68,12 +60,9 @@ async fn write_history(member: &Member, random: &mut Random) {
                 let puts = (first..=first + random.below(3)).map(|number| {
                     let length = [0, 1, 100, 9000][random.place(4)];
                     Request::RequestPut(PutRequest {
-                        key: [
-                            format!("/{number}").as_bytes(),
-                            [&b""[..], b"\xff\n"][random.place(2)],
-                        ]
-                        .concat()
-                        .into(),
+                        key: [format!("/{number}").as_bytes(), [&b""[..], b"\xff\n"][random.place(2)]]
+                            .concat()
+                            .into(),
                         value: vec![random.number() as u8; length].into(),
                         lease: if random.chance(1, 5) { lease } else { 0 },
                         ..Default::default()
@@ -106,10 +95,8 @@ async fn each_revision_comes_back(source: &Path, target: &Path) {
         // 0 stands for no `--revision`.
         for revision in 0..=newest + 1 {
             let flag = format!("--revision {revision}").repeat(usize::from(revision > 0));
-            let line = format!(
-                "snapshot put-back s.db --prefix / --apply --endpoints {} {flag}",
-                target.client_url
-            );
+            let line =
+                format!("snapshot put-back s.db --prefix / --apply --endpoints {} {flag}", target.client_url);
             let result = run(&kelson(), scratch, &line);
             let context = format!("seed {seed}, revision {revision}: {result:?}");
             let (wanted, error) = match keys_at(&source, revision).await {
@@ -117,11 +104,7 @@ async fn each_revision_comes_back(source: &Path, target: &Path) {
                 Ok(keys) => (keys, None),
                 Err(status) => {
                     assert_eq!(status.code(), Code::OutOfRange, "{context}");
-                    let why = if revision > newest {
-                        "does not exist"
-                    } else {
-                        "has been compacted"
-                    };
+                    let why = if revision > newest { "does not exist" } else { "has been compacted" };
                     (Vec::new(), Some(format!("{why}; this snapshot has revisions")))
                 }
             };
@@ -136,18 +119,11 @@ async fn each_revision_comes_back(source: &Path, target: &Path) {
                 }
             }
             let found = keys_at(&target, 0).await.expect("a range");
-            assert_eq!(
-                values(found),
-                values(wanted.into_iter().filter(|kv| kv.lease == 0)),
-                "{context}"
-            );
+            assert_eq!(values(found), values(wanted.into_iter().filter(|kv| kv.lease == 0)), "{context}");
             Client::of(&target).await.delete_prefix("/").await;
         }
     }
-    assert!(
-        compared > 20 && refused > 20,
-        "{compared} compared, {refused} refused"
-    );
+    assert!(compared > 20 && refused > 20, "{compared} compared, {refused} refused");
 }
 
 #[tokio::test]
@@ -158,11 +134,8 @@ async fn each_revision_comes_back_from_kelson_to_kelson() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn each_revision_comes_back_from_and_to_etcd() {
-    for (source, target) in [
-        (kelson(), etcd("etcd")),
-        (etcd("etcd"), kelson()),
-        (etcd("etcd"), etcd("etcd")),
-    ] {
+    for (source, target) in [(kelson(), etcd("etcd")), (etcd("etcd"), kelson()), (etcd("etcd"), etcd("etcd"))]
+    {
         each_revision_comes_back(&source, &target).await;
     }
 }
@@ -175,11 +148,7 @@ async fn deletions_are_listed_and_undone_one_by_one(program: &Path, flags: &[&st
     let incident = Incident::write(&member).await;
     save(&member, "s.db").await;
     let history = |flags: &str| {
-        let listed = run(
-            &kelson(),
-            scratch.path(),
-            &format!("snapshot history --deletions {flags}"),
-        );
+        let listed = run(&kelson(), scratch.path(), &format!("snapshot history --deletions {flags}"));
         Vec::from_iter(listed.expect(flags).lines().map(str::to_owned))
     };
     assert_eq!(history("s.db"), incident.deletions);
@@ -243,10 +212,7 @@ async fn an_encrypted_object_that_was_only_changed_is_replaced_although_it_owns_
     let client = Client::of(&member).await;
     client.put(OWNER, b"k8s:enc:aescbc:v1:key:old", 0).await;
     save(&member, "s.db").await;
-    let line = format!(
-        "snapshot put-back s.db --exact {OWNER} --replace --endpoints {}",
-        member.client_url
-    );
+    let line = format!("snapshot put-back s.db --exact {OWNER} --replace --endpoints {}", member.client_url);
     for is_recreated in [false, true] {
         if is_recreated {
             member.client().delete(OWNER).await;
@@ -268,9 +234,7 @@ async fn a_user_who_cannot_read_the_dependents_replaces_a_recreated_config_map_a
     for uid in ["old", "new"] {
         let value = serde_json::json!({"metadata": {"uid": uid}}).to_string();
         for (resource, _) in resources {
-            client
-                .put(&format!("/registry/{resource}/shop/a"), value.as_bytes(), 0)
-                .await;
+            client.put(&format!("/registry/{resource}/shop/a"), value.as_bytes(), 0).await;
         }
         save(&member, &format!("{uid}.db")).await;
     }
@@ -293,10 +257,7 @@ async fn a_user_who_cannot_read_the_dependents_replaces_a_recreated_config_map_a
         let flags = format!("--prefix /registry/{resource}/ --replace --apply --user app:secret");
         match call(&format!("snapshot put-back old.db {flags}")) {
             Ok(output) => assert!(is_taken && output.contains("replaced 1"), "{output}"),
-            Err(error) => assert!(
-                !is_taken && error.contains("cannot check what depends"),
-                "{error}"
-            ),
+            Err(error) => assert!(!is_taken && error.contains("cannot check what depends"), "{error}"),
         }
     }
 }
@@ -335,30 +296,12 @@ async fn put_custom_objects_back(are_encrypted: bool) {
     // The CRD's versions and its mark, the one object in the cluster, the flag, and the hazard.
     let (deleting, unreadable) = (Some("may go on deleting"), Some("every list of them would fail"));
     for (versions, is_marked, present, flag, hazard) in [
-        (
-            &["v1"][..],
-            true,
-            Some(("old", "v1", false)),
-            "--replace",
-            deleting,
-        ),
+        (&["v1"][..], true, Some(("old", "v1", false)), "--replace", deleting),
         (&["v1"], true, Some(("old", "v1", true)), "--replace", None),
         (&["v1"], true, None, "--replace", None),
         (&["v2"], false, None, "--skip-existing", unreadable),
-        (
-            &["v1", "v2"],
-            false,
-            Some(("new", "v2", false)),
-            "--skip-existing",
-            None,
-        ),
-        (
-            &["v1", "v2"],
-            false,
-            Some(("new", "v2", false)),
-            "--replace",
-            unreadable,
-        ),
+        (&["v1", "v2"], false, Some(("new", "v2", false)), "--skip-existing", None),
+        (&["v1", "v2"], false, Some(("new", "v2", false)), "--replace", unreadable),
         (&["v2"], false, Some(("old", "v2", false)), "--replace", None),
     ] {
         // Encryption hides the mark of an object, so a terminating CRD is always a hazard then.
@@ -394,10 +337,7 @@ async fn a_named_key_that_had_a_lease_is_an_error() {
     let lease = member.client().grant(3600).await;
     Client::of(&member).await.put("key", b"value", lease).await;
     save(&member, "s.db").await;
-    let line = format!(
-        "snapshot put-back s.db --exact key --apply --endpoints {}",
-        member.client_url
-    );
+    let line = format!("snapshot put-back s.db --exact key --apply --endpoints {}", member.client_url);
     let error = run(&kelson(), scratch.path(), &line).unwrap_err();
     assert!(error.contains("key had a lease"), "{error}");
 }
@@ -419,10 +359,8 @@ async fn a_truncated_corrupt_or_foreign_file_is_refused_and_nothing_is_written()
     shell(scratch, "gzip -k s.db");
     let packed = fs::read(scratch.join("s.db.gz")).unwrap();
 
-    let put_back = format!(
-        "put-back --exact key --revision {revision} --apply --endpoints {}",
-        member.client_url
-    );
+    let put_back =
+        format!("put-back --exact key --revision {revision} --apply --endpoints {}", member.client_url);
     for (content, flags, error) in [
         (&whole[..whole.len() / 2], "", "truncated"),
         (&whole[..whole.len() - 1], "", "truncated"),
@@ -436,18 +374,9 @@ async fn a_truncated_corrupt_or_foreign_file_is_refused_and_nothing_is_written()
         fs::write(scratch.join("bad.db"), content).unwrap();
         for command in [&put_back, "inspect"] {
             let line = format!("snapshot {command} bad.db {flags}");
-            let output = command_in(&kelson(), scratch)
-                .args(line.split_whitespace())
-                .output()
-                .unwrap();
-            assert!(
-                output.status.code() == Some(1) && output.stdout.is_empty(),
-                "{line}: {output:?}"
-            );
-            assert!(
-                String::from_utf8_lossy(&output.stderr).contains(error),
-                "{line}: {output:?}"
-            );
+            let output = command_in(&kelson(), scratch).args(line.split_whitespace()).output().unwrap();
+            assert!(output.status.code() == Some(1) && output.stdout.is_empty(), "{line}: {output:?}");
+            assert!(String::from_utf8_lossy(&output.stderr).contains(error), "{line}: {output:?}");
         }
     }
     assert_eq!(member.client().revision().await, deleted);
@@ -461,9 +390,5 @@ async fn a_truncated_corrupt_or_foreign_file_is_refused_and_nothing_is_written()
         client.delete_prefix("key").await;
     }
     let refusal = run(&kelson(), scratch, &format!("snapshot {put_back} - --user root"));
-    assert!(
-        refusal
-            .unwrap_err()
-            .contains("both the snapshot and the password")
-    );
+    assert!(refusal.unwrap_err().contains("both the snapshot and the password"));
 }

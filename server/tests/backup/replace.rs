@@ -37,10 +37,7 @@ async fn any_stopped_member_is_set_aside_and_nothing_is_deleted() {
         members[0].wal_dir = Some(scratch.path().join("wal"));
         start_all(&mut members, &kelson(), &[]).await;
         members[0].kill();
-        shell(
-            scratch.path(),
-            &format!("{harm}; mkdir -p m0 wal; echo 1 > m0/foreign; echo 2 > wal/foreign"),
-        );
+        shell(scratch.path(), &format!("{harm}; mkdir -p m0 wal; echo 1 > m0/foreign; echo 2 > wal/foreign"));
         let before = files(&members[0]);
         for _ in 0..2 {
             members[0].restore(&kelson(), LINE).expect(harm);
@@ -68,28 +65,17 @@ async fn a_revision_that_clients_may_have_seen_is_refused() {
     assert!(error.contains("stop the member first"), "{error}");
     let [mut other] = cluster(scratch.path(), "other");
     other.wal_dir = Some(source.data_dir.join("member/wal"));
-    assert!(
-        other
-            .restore(&kelson(), LINE)
-            .unwrap_err()
-            .contains("stop the member first")
-    );
+    assert!(other.restore(&kelson(), LINE).unwrap_err().contains("stop the member first"));
     source.kill();
     assert_refused(&source, "s.db", "pass --replace");
     assert_refused(&source, "missing.db --replace", "No such file");
     assert_refused(&source, "s.db --replace --keep-revision", "nothing is left to do");
-    let output = source
-        .restore_unchanged(&kelson(), "s.db --replace --initial-cluster-token new")
-        .unwrap();
+    let output = source.restore_unchanged(&kelson(), "s.db --replace --initial-cluster-token new").unwrap();
     assert_eq!(number_after(&output, "revision:"), saved.revision);
 
     let mut members = [source];
     members[0].restore(&kelson(), LINE).unwrap();
-    assert_refused(
-        &members[0],
-        "s.db --replace --new-revision 4999",
-        "is at revision 5000",
-    );
+    assert_refused(&members[0], "s.db --replace --new-revision 4999", "is at revision 5000");
     start_all(&mut members, &kelson(), &[]).await;
     members[0].kill();
     assert_refused(&members[0], LINE, "is at revision 5000");
@@ -97,26 +83,14 @@ async fn a_revision_that_clients_may_have_seen_is_refused() {
     Client::of(&members[0]).await.put("only in", b"the log", 0).await;
     members[0].kill();
     let [member] = members;
-    assert_refused(
-        &member,
-        "s.db --replace --new-revision 5001",
-        "is at revision 5001",
-    );
-    let restore = |flags: &str| {
-        member
-            .restore(&kelson(), &format!("s.db --replace {flags}"))
-            .unwrap()
-    };
+    assert_refused(&member, "s.db --replace --new-revision 5001", "is at revision 5001");
+    let restore = |flags: &str| member.restore(&kelson(), &format!("s.db --replace {flags}")).unwrap();
     assert!(!restore("--new-revision 5002").contains("14 digits"));
     let rollback = format!("--to-revision {}", saved.revision);
     assert!((5003..10_i64.pow(14)).contains(&number_after(&restore(&rollback), "revision:")));
 
     assert!(restore("--new-revision 1700000000000000").contains("more than 14 digits"));
-    assert_refused(
-        &member,
-        "s.db --replace --new-revision 9000000000000",
-        "date +%s000000",
-    );
+    assert_refused(&member, "s.db --replace --new-revision 9000000000000", "date +%s000000");
     assert!(number_after(&restore(&rollback), "revision:") > 1_700_000_000_000_000);
 }
 
@@ -129,9 +103,7 @@ async fn a_snapshot_without_auth_replaces_a_member_with_auth_only_on_request() {
     member.client().enable_auth("p").await;
     member.kill();
     assert_refused(&member, LINE, "--allow-weaker-auth");
-    member
-        .restore(&kelson(), &format!("{LINE} --allow-weaker-auth"))
-        .unwrap();
+    member.restore(&kelson(), &format!("{LINE} --allow-weaker-auth")).unwrap();
     member.restore(&kelson(), LINE).unwrap();
 }
 
@@ -143,10 +115,7 @@ async fn the_flags_of_another_member_are_refused() {
     members.iter_mut().for_each(Member::kill);
     let own = std::mem::replace(&mut members[0].data_dir, scratch.path().join("m1"));
     assert_refused(&members[0], LINE, "another member's");
-    shell(
-        scratch.path(),
-        &format!("{} leave --data-dir m1", kelson().display()),
-    );
+    shell(scratch.path(), &format!("{} leave --data-dir m1", kelson().display()));
     assert_refused(&members[0], LINE, "another member's");
     members[0].data_dir = own;
     members[0].restore(&kelson(), LINE).unwrap();
@@ -218,9 +187,7 @@ async fn a_plan_that_has_changed_nothing_is_dropped_although_its_wal_is_gone() {
 async fn a_member_without_its_database_or_its_records_keeps_its_owner_and_its_identity() {
     let (scratch, _source, _) = saved().await;
     let mut members = cluster::<2>(scratch.path(), "m");
-    members
-        .iter()
-        .for_each(|member| drop(member.restore(&kelson(), LINE).unwrap()));
+    members.iter().for_each(|member| drop(member.restore(&kelson(), LINE).unwrap()));
     start_all(&mut members, &kelson(), &[]).await;
     members.iter_mut().for_each(Member::kill);
     shell(scratch.path(), "rm m1/member/incarnations m0/member/snap/db");

@@ -25,9 +25,7 @@ fn export(scratch: &Path, flags: &str) -> Result<(String, String), String> {
 /// Flips a bit in each occurrence of `text` in the file.
 fn corrupt(path: &Path, text: &[u8]) {
     let mut bytes = fs::read(path).expect("readable");
-    let places: Vec<_> = (0..bytes.len())
-        .filter(|at| bytes[*at..].starts_with(text))
-        .collect();
+    let places: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(text)).collect();
     assert!(!places.is_empty());
     places.into_iter().for_each(|at| bytes[at] ^= 1);
     fs::write(path, bytes).expect("writable");
@@ -45,11 +43,7 @@ async fn the_highest_term_has_the_acknowledged_writes_and_the_highest_revision_d
     members[1..].iter_mut().for_each(Member::kill);
     let doomed = (0..20).map(async |_| {
         let mut kv = pb::kv_client::KvClient::new(client.0.clone());
-        tokio::time::timeout(
-            Duration::from_secs(1),
-            kv.put(put_leased("doomed", Vec::new(), 0)),
-        )
-        .await
+        tokio::time::timeout(Duration::from_secs(1), kv.put(put_leased("doomed", Vec::new(), 0))).await
     });
     futures::future::join_all(doomed).await;
     members[0].kill();
@@ -63,10 +57,7 @@ async fn the_highest_term_has_the_acknowledged_writes_and_the_highest_revision_d
             output.contains(&format!("cluster {cluster_id:x}")) && !output.contains("warning"),
             "{output}"
         );
-        (
-            ["term ", "index ", "revision "].map(|word| number_after(&output, word)),
-            history,
-        )
+        (["term ", "index ", "revision "].map(|word| number_after(&output, word)), history)
     });
     let (chosen, deposed) = (exports.iter().max().unwrap(), &exports[0]);
     assert!(chosen.1.contains("acknowledged") && !chosen.1.contains("doomed"));
@@ -79,10 +70,7 @@ async fn a_log_without_entries_has_the_position_of_its_database() {
     let members = cluster::<3>(scratch.path(), "m");
     members[0].restore_unchanged(&kelson(), "s.db").unwrap();
     let (output, _) = export(scratch.path(), "--data-dir m0").unwrap();
-    assert!(
-        output.contains("term 1, index 3,") && !output.contains("warning"),
-        "{output}"
-    );
+    assert!(output.contains("term 1, index 3,") && !output.contains("warning"), "{output}");
     assert_eq!(number_after(&output, "revision "), expected.revision);
 }
 
@@ -112,18 +100,11 @@ async fn a_database_alone_is_restored_and_exported_unless_it_is_corrupt() {
                 export(scratch, &format!("--data-dir {path}")).unwrap_err(),
                 copy[0].restore(&kelson(), path).unwrap_err(),
             ];
-            assert!(
-                errors.iter().all(|error| error.contains("--allow-stale")),
-                "{errors:?}"
-            );
+            assert!(errors.iter().all(|error| error.contains("--allow-stale")), "{errors:?}");
             source += " --allow-stale";
         }
         let (output, changes) = export(scratch, &format!("--data-dir {source}")).unwrap();
-        assert_eq!(
-            (output.contains(INCOMPLETE), &changes),
-            (warns, &history),
-            "{output}"
-        );
+        assert_eq!((output.contains(INCOMPLETE), &changes), (warns, &history), "{output}");
         let output = copy[0].restore_unchanged(&kelson(), &source).unwrap();
         let missing = format!("writes after revision {} may be missing", expected.revision);
         assert_eq!(output.contains(&missing), warns, "{output}");
@@ -139,8 +120,7 @@ async fn a_database_alone_is_restored_and_exported_unless_it_is_corrupt() {
     for path in ["db", "cut", "from-db0"] {
         let errors = [
             export(scratch, &format!("--data-dir {path}")).unwrap_err(),
-            copy.restore(&kelson(), &format!("{path} --skip-hash-check"))
-                .unwrap_err(),
+            copy.restore(&kelson(), &format!("{path} --skip-hash-check")).unwrap_err(),
         ];
         assert!(errors.iter().all(|error| error.contains("damaged")), "{errors:?}");
         assert!(!scratch.join("e.db").exists() && !copy.data_dir.exists());
@@ -171,10 +151,7 @@ async fn a_corrupt_log_is_used_up_to_the_corruption() {
     member.kill();
     let exported = |flags| {
         let (output, _) = export(scratch, flags).unwrap();
-        (
-            number_after(&output, "revision ") - checkpoint,
-            output.contains(INCOMPLETE),
-        )
+        (number_after(&output, "revision ") - checkpoint, output.contains(INCOMPLETE))
     };
     assert_eq!(exported("--data-dir m0 --wal-dir wal"), (3, false));
     assert_eq!(exported("--data-dir m0 --allow-stale"), (0, true));
@@ -182,19 +159,10 @@ async fn a_corrupt_log_is_used_up_to_the_corruption() {
     corrupt(&scratch.join("wal/0000000000000001.wal"), b"needle");
     let before = [tree(&member.data_dir), tree(&scratch.join("wal"))];
     assert_eq!(exported("--data-dir m0 --wal-dir wal --allow-stale"), (1, true));
-    assert!(
-        export(scratch, "--data-dir m0 --wal-dir wal")
-            .unwrap_err()
-            .contains("--allow-stale")
-    );
+    assert!(export(scratch, "--data-dir m0 --wal-dir wal").unwrap_err().contains("--allow-stale"));
     let mut copy = cluster::<1>(scratch, "copy");
-    let output = copy[0]
-        .restore_unchanged(&kelson(), "m0 --from-wal-dir wal --allow-stale")
-        .unwrap();
-    assert!(
-        output.contains("0000000000000001.wal is damaged at byte"),
-        "{output}"
-    );
+    let output = copy[0].restore_unchanged(&kelson(), "m0 --from-wal-dir wal --allow-stale").unwrap();
+    assert!(output.contains("0000000000000001.wal is damaged at byte"), "{output}");
     start_all(&mut copy, &kelson(), &[]).await;
     assert_eq!(state(&copy[0]).await, expected);
     assert_eq!([tree(&member.data_dir), tree(&scratch.join("wal"))], before);

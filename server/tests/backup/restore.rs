@@ -39,10 +39,7 @@ async fn a_restored_cluster_serves_the_same_and_gives_it_to_a_learner() {
 
     let [mut learner] = cluster(scratch.path(), "learner");
     learner.initial_cluster += &format!(",{}", members[0].initial_cluster);
-    let add = pb::MemberAddRequest {
-        peer_ur_ls: vec![learner.peer_url.clone()],
-        is_learner: true,
-    };
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![learner.peer_url.clone()], is_learner: true };
     let mut client = pb::cluster_client::ClusterClient::new(members[0].channel().await);
     eventually("the addition", async || client.member_add(add.clone()).await.ok()).await;
     learner.start(&kelson(), &["--initial-cluster-state=existing"]);
@@ -55,23 +52,14 @@ async fn a_restored_cluster_serves_the_same_and_gives_it_to_a_learner() {
     assert_eq!(state(&copy[0]).await, state(&members[0]).await);
 
     members[1..].iter_mut().for_each(Member::kill);
-    let rescue = format!(
-        "snapshot save alone.db --allow-stale --endpoints {}",
-        members[0].client_url
-    );
+    let rescue = format!("snapshot save alone.db --allow-stale --endpoints {}", members[0].client_url);
     run(&kelson(), scratch.path(), &rescue).unwrap();
 }
 
 #[tokio::test]
 async fn an_export_has_the_last_write_of_a_killed_member_and_changes_nothing() {
     let (scratch, mut source, _) = saved().await;
-    let export = || {
-        run(
-            &kelson(),
-            scratch.path(),
-            "snapshot export e.db --data-dir source0",
-        )
-    };
+    let export = || run(&kelson(), scratch.path(), "snapshot export e.db --data-dir source0");
     assert!(export().unwrap_err().contains("another process"));
     let client = Client::of(&source).await;
     client.put("last", b"write", 0).await;
@@ -96,22 +84,12 @@ async fn history_finds_the_revision_to_roll_back_to() {
     let newest = client.put("later", b"v", 0).await;
     save(&source, "s.db").await;
     assert_eq!(
-        run(
-            &kelson(),
-            scratch.path(),
-            r"snapshot history s.db --prefix shop/\x1b[2J\n"
-        )
-        .unwrap(),
+        run(&kelson(), scratch.path(), r"snapshot history s.db --prefix shop/\x1b[2J\n").unwrap(),
         format!("{kept}\tCREATE\tshop/\\x1b[2J\\n\n{deleted}\tDELETE\tshop/\\x1b[2J\\n\n")
     );
 
     let mut copy = cluster::<1>(scratch.path(), "copy");
-    copy[0]
-        .restore(
-            &kelson(),
-            &format!("s.db --to-revision {kept} --bump-revision 1000000000"),
-        )
-        .unwrap();
+    copy[0].restore(&kelson(), &format!("s.db --to-revision {kept} --bump-revision 1000000000")).unwrap();
     start_all(&mut copy, &kelson(), &[]).await;
     let (restored, bumped) = (state(&copy[0]).await, newest + 1_000_000_000);
     assert_eq!(restored.keys, client.keys_at(kept).await);
@@ -153,10 +131,7 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
         ("s.db --new-revision 3", "must be above"),
         ("s.db --new-revision 18446744073709551615", "cannot be raised"),
         ("s.db --new-revision 9999 --bump-revision 5", "exclude each other"),
-        (
-            "s.db --new-revision 9999 --mark-compacted=false",
-            "always compacts",
-        ),
+        ("s.db --new-revision 9999 --mark-compacted=false", "always compacts"),
         ("half.db", "truncated"),
         ("bare.db", "needs --skip-hash-check"),
         ("value.db", "digest does not match"),
@@ -169,14 +144,8 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
         ("s.db --to-revision 9999", "not in this snapshot"),
         ("s.db --keep-revision --new-revision 9999", "excludes the flags"),
         ("s.db --bump-revision 5", "must be given together"),
-        (
-            "s.db --mark-compacted --bump-revision 18446744073709551615",
-            "cannot be raised",
-        ),
-        (
-            "s.db --name other --initial-cluster m=http://127.0.0.1:1",
-            "couldn't find local name",
-        ),
+        ("s.db --mark-compacted --bump-revision 18446744073709551615", "cannot be raised"),
+        ("s.db --name other --initial-cluster m=http://127.0.0.1:1", "couldn't find local name"),
         ("s.db s.db", "exactly one file"),
     ] {
         let line = format!("snapshot restore --data-dir new/data --wal-dir new/wal {line}");
@@ -189,10 +158,7 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
 
     for line in ["restore s.db", "export e.db --data-dir ../source0"] {
         let mut command = command_in(&kelson(), &directory);
-        let limit = libc::rlimit {
-            rlim_cur: 1 << 20,
-            rlim_max: 1 << 20,
-        };
+        let limit = libc::rlimit { rlim_cur: 1 << 20, rlim_max: 1 << 20 };
         // SAFETY: the closure makes one system call, with a pointer to a live value, and allocates nothing.
         unsafe {
             command.pre_exec(move || {
@@ -204,12 +170,7 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
         assert!(error.contains("File too large"), "{line}: {error}");
         assert_eq!(tree(&directory), before, "{line}");
     }
-    run(
-        &kelson(),
-        &directory,
-        "snapshot restore bare.db --skip-hash-check",
-    )
-    .unwrap();
+    run(&kelson(), &directory, "snapshot restore bare.db --skip-hash-check").unwrap();
 }
 
 #[tokio::test]
@@ -220,16 +181,10 @@ async fn a_restore_that_crashes_at_any_step_can_be_repeated() {
         let [mut member] = cluster(scratch.path(), point);
         member.wal_dir = Some(member.data_dir.with_extension("wal"));
         let mut restoring = member.restoring(&kelson(), "s.db --keep-revision");
-        let crashed = restoring
-            .env("GOFAIL_FAILPOINTS", format!("{point}=panic"))
-            .output()
-            .unwrap();
+        let crashed = restoring.env("GOFAIL_FAILPOINTS", format!("{point}=panic")).output().unwrap();
         assert_eq!(crashed.status.signal(), Some(libc::SIGABRT), "{point}");
         if point != "importAfterInstall" {
-            assert!(
-                member.refusal(&kelson()).await.contains("was interrupted"),
-                "{point}"
-            );
+            assert!(member.refusal(&kelson()).await.contains("was interrupted"), "{point}");
             member.restore_unchanged(&kelson(), "s.db").unwrap();
         }
         member.start(&kelson(), &[]);
@@ -246,19 +201,8 @@ async fn a_fifth_snapshot_waits_and_a_client_that_leaves_frees_its_slot() {
     for _ in 0..8 {
         client.put("large", &vec![1; 1_400_000], 0).await;
     }
-    let open = async || {
-        Client::of(&source)
-            .await
-            .maintenance()
-            .snapshot(pb::SnapshotRequest {})
-            .await
-    };
-    let unread = [
-        open().await.unwrap(),
-        open().await.unwrap(),
-        open().await.unwrap(),
-        open().await.unwrap(),
-    ];
+    let open = async || Client::of(&source).await.maintenance().snapshot(pb::SnapshotRequest {}).await;
+    let unread = [open().await.unwrap(), open().await.unwrap(), open().await.unwrap(), open().await.unwrap()];
     let leaving = async {
         let is_waiting = async || source.metric("kelson_fairness_backlog_bytes").await > 0;
         kelson_launcher::soon("a snapshot that waits", is_waiting).await;

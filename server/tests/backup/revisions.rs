@@ -14,10 +14,7 @@ fn restore(members: &[Member], flags: &str) -> (i64, bool) {
             member.wipe();
         }
         let output = member.restore(&kelson(), &format!("s.db {flags}")).expect(flags);
-        (
-            number_after(&output, "revision:"),
-            output.contains("pass --new-revision"),
-        )
+        (number_after(&output, "revision:"), output.contains("pass --new-revision"))
     };
     let results: Vec<_> = members.iter().map(restore).collect();
     assert!(results.iter().all(|result| *result == results[0]), "{results:?}");
@@ -30,13 +27,7 @@ async fn each_restore_of_a_single_member_is_above_the_last() {
     let mut members = cluster::<1>(scratch.path(), "m");
     let mut seen = saved.revision;
     let rollback = |dropped: i64| format!("--to-revision {}", saved.revision - dropped);
-    for flags in [
-        String::new(),
-        rollback(2),
-        rollback(4),
-        String::new(),
-        rollback(1),
-    ] {
+    for flags in [String::new(), rollback(2), rollback(4), String::new(), rollback(1)] {
         let (revision, warned) = restore(&members, &flags);
         start_all(&mut members, &kelson(), &[]).await;
         assert!(revision > seen && revision < 10_i64.pow(14) && !warned);
@@ -52,22 +43,16 @@ async fn several_members_are_restored_only_with_a_revision_that_they_share() {
     let mut members = cluster::<3>(scratch.path(), "m");
     let rollback = format!("--to-revision {}", saved.revision);
     for flags in ["", "--bump-revision 0", &rollback] {
-        let refusal = members[0]
-            .restore(&kelson(), &format!("s.db {flags}"))
-            .unwrap_err();
+        let refusal = members[0].restore(&kelson(), &format!("s.db {flags}")).unwrap_err();
         assert!(!members[0].data_dir.exists());
-        let advice = refusal
-            .split([' ', ','])
-            .find(|word| word.starts_with("--new-revision="));
+        let advice = refusal.split([' ', ',']).find(|word| word.starts_with("--new-revision="));
         let (revision, warned) = restore(&members, advice.expect(&refusal));
         assert!(revision > saved.revision + 1_000_000 && !warned);
         members.iter().for_each(Member::wipe);
     }
     assert_eq!(restore(&members, "--keep-revision"), (saved.revision, false));
-    let far = members[0].restore(
-        &kelson(),
-        "s.db --replace --bump-revision 100000000000000 --mark-compacted",
-    );
+    let far =
+        members[0].restore(&kelson(), "s.db --replace --bump-revision 100000000000000 --mark-compacted");
     assert!(far.unwrap().contains("more than 14 digits"));
     assert_eq!(
         restore(&members, &format!("{rollback} --new-revision 1700000000000000")),
@@ -76,9 +61,6 @@ async fn several_members_are_restored_only_with_a_revision_that_they_share() {
     start_all(&mut members, &kelson(), &[]).await;
     for member in &members {
         let restored = state(member).await;
-        assert_eq!(
-            (restored.keys, restored.compact_revision),
-            (saved.keys, 1_700_000_000_000_000)
-        );
+        assert_eq!((restored.keys, restored.compact_revision), (saved.keys, 1_700_000_000_000_000));
     }
 }

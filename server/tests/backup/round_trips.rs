@@ -47,16 +47,8 @@ async fn kelson_to_etcd_to_kelson() {
     let source = filled(scratch, &kelson()).await;
     // bbolt sorts a negative id last, and Kelson first. etcd 3.5 loses such a lease at any restart.
     let mut leases = pb::lease_client::LeaseClient::new(source.channel().await);
-    leases
-        .lease_grant(pb::LeaseGrantRequest { id: -5, ttl: 4000 })
-        .await
-        .unwrap();
-    run(
-        &etcd("etcdctl"),
-        scratch,
-        &format!("--endpoints {} snapshot save k.db", source.client_url),
-    )
-    .unwrap();
+    leases.lease_grant(pb::LeaseGrantRequest { id: -5, ttl: 4000 }).await.unwrap();
+    run(&etcd("etcdctl"), scratch, &format!("--endpoints {} snapshot save k.db", source.client_url)).unwrap();
     assert_same_status(scratch, "k.db");
     let middle = restored(scratch, "middle", &etcdutl(), "k.db", &etcd("etcd")).await;
     assert_eq!(state(&middle).await, state(&source).await);
@@ -67,11 +59,7 @@ async fn kelson_to_etcd_to_kelson() {
         client.compact(client.delete_prefix("bulk/5").await).await;
         client.put("after", b"compaction", 0).await;
         client.raise_alarm().await;
-        client
-            .maintenance()
-            .defragment(pb::DefragmentRequest {})
-            .await
-            .unwrap();
+        client.maintenance().defragment(pb::DefragmentRequest {}).await.unwrap();
     }
     assert_eq!(state(&middle).await, state(&source).await);
     save(&middle, "e.db").await;
@@ -116,12 +104,7 @@ async fn a_bumped_restore_is_the_same_with_either_tool() {
         member.restore(&tool, line).unwrap();
     }
     // Like restored etcd members, two serve without the third.
-    start_all(
-        &mut members[1..],
-        &kelson(),
-        &["--initial-cluster-state=existing"],
-    )
-    .await;
+    start_all(&mut members[1..], &kelson(), &["--initial-cluster-state=existing"]).await;
     start_all(&mut members[..1], &kelson(), &[]).await;
     assert_eq!(state(&members[0]).await, state(&control).await);
     for member in [&control, &members[0]] {
@@ -136,14 +119,7 @@ async fn a_bumped_restore_is_the_same_with_either_tool() {
         let mut hashes = Vec::new();
         for member in &members {
             let mut maintenance = Client::of(member).await.maintenance();
-            hashes.push(
-                maintenance
-                    .hash(pb::HashRequest {})
-                    .await
-                    .unwrap()
-                    .into_inner()
-                    .hash,
-            );
+            hashes.push(maintenance.hash(pb::HashRequest {}).await.unwrap().into_inner().hash);
         }
         hashes == [hashes[0]; 3]
     })

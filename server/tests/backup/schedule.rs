@@ -13,11 +13,8 @@ const LAST_SUCCESS: &str = "kelson_backup_last_success_timestamp_seconds";
 const FAILURES: &str = "kelson_backup_failures_total";
 const OTHER_HISTORY: &str = "kelson_backup_other_history_files";
 
-const EVERY_SECOND: [&str; 3] = [
-    "--auto-backup-dir=backups",
-    "--auto-backup-interval=1s",
-    "--auto-backup-retention=2",
-];
+const EVERY_SECOND: [&str; 3] =
+    ["--auto-backup-dir=backups", "--auto-backup-interval=1s", "--auto-backup-retention=2"];
 
 /// The complete backups in the directory `backups`, oldest first.
 fn backups(member: &Member) -> Vec<PathBuf> {
@@ -55,10 +52,7 @@ async fn run_with_backups(member: &mut Member, key: &str, puts: usize) -> usize 
 fn assert_kept(member: &Member, kept: &[PathBuf]) {
     let found = backups(member);
     assert!(kept.iter().all(|path| found.contains(path)), "{kept:?} {found:?}");
-    assert!(
-        (2..=3).contains(&(found.len() - kept.len())),
-        "{kept:?} {found:?}"
-    );
+    assert!((2..=3).contains(&(found.len() - kept.len())), "{kept:?} {found:?}");
 }
 
 /// Each new history has the same ids, and passes the revision of the old one.
@@ -77,18 +71,10 @@ async fn the_backups_of_another_history_are_kept() {
         match change {
             "revert" => shell(scratch.path(), "mv copy m0"),
             "restore" => drop(member.restore_unchanged(&kelson(), &newest.to_string()).unwrap()),
-            "rollback" => drop(
-                member
-                    .restore(&kelson(), &format!("{newest} --to-revision 3"))
-                    .unwrap(),
-            ),
+            "rollback" => drop(member.restore(&kelson(), &format!("{newest} --to-revision 3")).unwrap()),
             _ => {}
         }
-        assert_eq!(
-            run_with_backups(&mut member, change, 10 * (round + 1)).await,
-            kept.len(),
-            "{change}"
-        );
+        assert_eq!(run_with_backups(&mut member, change, 10 * (round + 1)).await, kept.len(), "{change}");
         assert!(member.log().contains("keeping backups of another history"));
         assert_kept(&member, &kept);
     }
@@ -113,11 +99,7 @@ async fn backups_that_the_data_directory_does_not_list_are_kept() {
             }
             member.stop().await;
         }
-        assert_eq!(
-            run_with_backups(&mut member, "later", 1).await,
-            kept.len(),
-            "{change}"
-        );
+        assert_eq!(run_with_backups(&mut member, "later", 1).await, kept.len(), "{change}");
         assert_kept(&member, &kept);
     }
 }
@@ -138,28 +120,15 @@ async fn a_backup_without_a_leader_is_stale_and_no_success() {
     member.logs("saved a stale backup").await;
     let (success, files) = (member.metric(LAST_SUCCESS).await, backups(member));
     let failures = member.metric(FAILURES).await;
-    eventually("three failures", async || {
-        member.metric(FAILURES).await >= failures + 3
-    })
-    .await;
-    assert_eq!(
-        (member.metric(LAST_SUCCESS).await, &backups(member)),
-        (success, &files)
-    );
+    eventually("three failures", async || member.metric(FAILURES).await >= failures + 3).await;
+    assert_eq!((member.metric(LAST_SUCCESS).await, &backups(member)), (success, &files));
     let endings: Vec<_> = files.iter().map(|path| path.extension().unwrap()).collect();
     assert_eq!(endings, ["db", "db", "stale"]);
-    let history = run(
-        &kelson(),
-        scratch.path(),
-        &format!("snapshot history {}", files[2].display()),
-    );
+    let history = run(&kelson(), scratch.path(), &format!("snapshot history {}", files[2].display()));
     assert!(history.unwrap().contains("acknowledged"));
 
     member.stop().await;
-    member.start(
-        &kelson(),
-        &["--auto-backup-dir=backups", "--auto-backup-interval=1h"],
-    );
+    member.start(&kelson(), &["--auto-backup-dir=backups", "--auto-backup-interval=1h"]);
     start_all(others, &kelson(), &[]).await;
     member.ready().await;
     let restarted = eventually("the last success", async || {
@@ -186,17 +155,11 @@ async fn backups_outlast_a_failing_directory_and_the_newest_are_kept() {
     assert_eq!(member.metric(LAST_SUCCESS).await, 0);
 
     fs::remove_file(&directory).unwrap();
-    eventually("four backups", async || {
-        member.log().matches("saved a scheduled backup").count() >= 4
-    })
-    .await;
+    eventually("four backups", async || member.log().matches("saved a scheduled backup").count() >= 4).await;
     member.stop().await;
 
     // The schedule continues from the newest file, so no backup is due.
-    member.start(
-        &kelson(),
-        &["--auto-backup-dir=backups", "--auto-backup-interval=1h"],
-    );
+    member.start(&kelson(), &["--auto-backup-dir=backups", "--auto-backup-interval=1h"]);
     member.ready().await;
     eventually("a success", async || member.metric(LAST_SUCCESS).await > 0).await;
     assert_eq!(member.metric("kelson_backup_interval_seconds").await, 3600);
@@ -207,9 +170,7 @@ async fn backups_outlast_a_failing_directory_and_the_newest_are_kept() {
     assert!((2..=3).contains(&names.len()), "{names:?}");
 
     let mut copy = cluster::<1>(scratch.path(), "copy");
-    copy[0]
-        .restore_unchanged(&kelson(), &format!("backups/{}", names[1].display()))
-        .unwrap();
+    copy[0].restore_unchanged(&kelson(), &format!("backups/{}", names[1].display())).unwrap();
     start_all(&mut copy, &kelson(), &[]).await;
     assert_eq!(state(&copy[0]).await, expected);
 }

@@ -17,10 +17,7 @@ use crate::backup::traffic::Traffic;
 async fn stay_equal(shadows: &mut [Shadow], member: &Member, seed: u64, has_auth: bool) {
     let mut traffic = Traffic::new(member, seed, has_auth).await;
     let succeeded = traffic.send(300).await;
-    assert!(
-        (100..300).contains(&succeeded),
-        "{succeeded} requests have succeeded"
-    );
+    assert!((100..300).contains(&succeeded), "{succeeded} requests have succeeded");
     let line = format!("revision {}: {EQUAL}", traffic.compact().await);
     for shadow in shadows {
         shadow.prints(&line).await;
@@ -39,9 +36,7 @@ pub async fn lone_etcd(scratch: &std::path::Path, prefix: &str, flags: &[&str]) 
 pub fn damage(member: &Member, value: &[u8]) {
     let path = member.data_dir.join("member/snap/db");
     let mut bytes = fs::read(&path).expect("a database");
-    let places: Vec<usize> = (0..bytes.len())
-        .filter(|place| bytes[*place..].starts_with(value))
-        .collect();
+    let places: Vec<usize> = (0..bytes.len()).filter(|place| bytes[*place..].starts_with(value)).collect();
     assert!(!places.is_empty());
     places.into_iter().for_each(|place| bytes[place] ^= 1);
     fs::write(path, bytes).expect("writable");
@@ -59,11 +54,7 @@ async fn shadows_of_any_version_stay_equal_with_auth_and_leader_kills() {
         shadows.push(Shadow::of(member, &["--user=root:r00t"]).await);
     }
     stay_equal(&mut shadows, &members[0], 1, false).await;
-    assert!(
-        shadows
-            .iter()
-            .all(|shadow| !shadow.log().contains("copying again"))
-    );
+    assert!(shadows.iter().all(|shadow| !shadow.log().contains("copying again")));
     enable(&members[0]);
     for seed in 2..4 {
         leader_first(&mut members).await;
@@ -85,11 +76,7 @@ async fn shadows_of_any_version_stay_equal_with_auth_and_leader_kills() {
         let is_excused = |line: &str| {
             line.contains("not hashed") || log.contains("not hashed") && line.contains("user or role")
         };
-        assert!(
-            log.lines()
-                .all(|line| !line.contains("copying again") || is_excused(line)),
-            "{log}"
-        );
+        assert!(log.lines().all(|line| !line.contains("copying again") || is_excused(line)), "{log}");
     }
 }
 
@@ -114,10 +101,7 @@ async fn a_shadow_of_any_version_resumes_after_a_stop_and_a_kill() {
     }
     stay_equal(&mut shadow, &member, 3, false).await;
     assert!(metric(&*url, "kelson_shadow_requests_total").await > 200);
-    assert_eq!(
-        metric(&*url, r#"kelson_shadow_state{state="following"}"#).await,
-        1
-    );
+    assert_eq!(metric(&*url, r#"kelson_shadow_state{state="following"}"#).await, 1);
 
     member.kill();
     let before = tree(&member.data_dir);
@@ -152,12 +136,7 @@ async fn a_restore_under_a_shadow_of_any_version_makes_it_copy_again() {
 #[ignore = "needs etcd"]
 async fn a_denied_deletion_during_an_alarm_is_right_for_any_version() {
     let scratch = tempfile::tempdir().unwrap();
-    let member = lone_etcd(
-        scratch.path(),
-        "m",
-        &["--bcrypt-cost=4", "--quota-backend-bytes=300000"],
-    )
-    .await;
+    let member = lone_etcd(scratch.path(), "m", &["--bcrypt-cost=4", "--quota-backend-bytes=300000"]).await;
     enable(&member);
     etcdctl(&member, "--user root:r00t put secret 1").unwrap();
     let mut shadow = Shadow::of(&member, &["--user=root:r00t", "--scan-interval=1s"]).await;
@@ -166,9 +145,7 @@ async fn a_denied_deletion_during_an_alarm_is_right_for_any_version() {
     drop(etcdctl(&member, "--user app:s3cret del secret"));
     let deleted = etcdctl(&member, "--user root:r00t del large -w json").unwrap();
     let deleted: serde_json::Value = serde_json::from_str(&deleted).unwrap();
-    shadow
-        .prints(&format!("revision {}: {EQUAL}", deleted["header"]["revision"]))
-        .await;
+    shadow.prints(&format!("revision {}: {EQUAL}", deleted["header"]["revision"])).await;
     shadow.stop().await;
 }
 
@@ -186,17 +163,10 @@ async fn a_difference_is_named_and_keeps_the_copy_from_being_used() {
     member.start(&etcd("etcd"), &[]);
     let difference = format!(r#"differs from etcd at revision {revision}: both have key:"victim""#);
     assert!(shadow.ends_with(1).await.contains(&difference));
-    assert!(
-        Shadow::spawn(&member, &mut shadow_command(&member))
-            .ends_with(1)
-            .await
-            .contains(&difference)
-    );
+    assert!(Shadow::spawn(&member, &mut shadow_command(&member)).ends_with(1).await.contains(&difference));
     member.stop().await;
-    member.start(
-        &crate::backup::tools::kelson(),
-        &[&format!("--shadow-dir={}", directory(&member).display())],
-    );
+    member
+        .start(&crate::backup::tools::kelson(), &[&format!("--shadow-dir={}", directory(&member).display())]);
     member.logs("it differs from etcd").await;
     member.ready().await;
 }
@@ -209,19 +179,14 @@ async fn a_wrong_endpoint_directory_or_password_ends_the_shadow() {
     let other = lone_etcd(scratch.path(), "other", &[]).await;
     enable(&member);
     for (flag, expected) in [
-        (
-            format!("--endpoints={}", other.client_url),
-            "no endpoint is that of member",
-        ),
+        (format!("--endpoints={}", other.client_url), "no endpoint is that of member"),
         ("--user=root:wrong".to_owned(), "authentication failed"),
         ("--user=app:s3cret".to_owned(), "root role"),
         ("--data-dir=m0/shadow".to_owned(), "overlaps etcd's directory"),
         ("--data-dir=other0".to_owned(), "a directory of its own"),
         ("--etcd-data-dir=nowhere".to_owned(), "nowhere"),
     ] {
-        let log = Shadow::spawn(&member, shadow_command(&member).arg(&flag))
-            .ends_with(1)
-            .await;
+        let log = Shadow::spawn(&member, shadow_command(&member).arg(&flag)).ends_with(1).await;
         assert!(log.contains(expected), "{flag}: {log}");
     }
 }
@@ -235,9 +200,7 @@ async fn a_bug_in_apply_ends_the_shadow() {
     use kelson_launcher::client::put_leased;
     use pb::request_op::Request;
 
-    let operation = |request| pb::RequestOp {
-        request: Some(request),
-    };
+    let operation = |request| pb::RequestOp { request: Some(request) };
     let put = |key, value: &str| operation(Request::RequestPut(put_leased(key, value.to_owned(), 0)));
     let is_absent = pb::Compare {
         key: "a".into(),
@@ -262,16 +225,10 @@ async fn a_bug_in_apply_ends_the_shadow() {
         let mut shadow = Shadow::spawn(&member, shadow_command(&member).env("KELSON_MUTANT", mutant));
         shadow.prints(EQUAL).await;
         let client = Client::of(&member).await;
-        pb::kv_client::KvClient::new(client.0.clone())
-            .txn(txn.clone())
-            .await
-            .unwrap();
+        pb::kv_client::KvClient::new(client.0.clone()).txn(txn.clone()).await.unwrap();
         client.delete_prefix("nothing").await;
         let log = shadow.ends_with(1).await;
-        assert!(
-            log.contains(&format!("differs from etcd at revision {difference}")),
-            "{log}"
-        );
+        assert!(log.contains(&format!("differs from etcd at revision {difference}")), "{log}");
     }
 }
 
@@ -299,11 +256,7 @@ async fn odd_histories_of_any_version_leave_the_shadow_comparing() {
     let mut shadow = Shadow::of(&member, &["--scan-interval=1s"]).await;
 
     let revision = client.put("a", b"", 0).await;
-    let corrupt = |action| pb::AlarmRequest {
-        action,
-        member_id: 300,
-        alarm: 2,
-    };
+    let corrupt = |action| pb::AlarmRequest { action, member_id: 300, alarm: 2 };
     client.maintenance().alarm(corrupt(1)).await.unwrap();
     etcdctl(&member, &format!("compact {revision}")).unwrap_err();
     client.maintenance().alarm(corrupt(2)).await.unwrap();

@@ -23,11 +23,7 @@ pub fn directory(member: &Member) -> PathBuf {
 pub fn shadow_command(member: &Member) -> Command {
     let mut command = command_in(&kelson(), &member.scratch);
     command.arg("shadow").env("ETCDCTL_ENDPOINTS", &member.client_url);
-    command
-        .arg("--etcd-data-dir")
-        .arg(&member.data_dir)
-        .arg("--data-dir")
-        .arg(directory(member));
+    command.arg("--etcd-data-dir").arg(&member.data_dir).arg("--data-dir").arg(directory(member));
     command
 }
 
@@ -36,9 +32,7 @@ impl Shadow {
     pub fn spawn(member: &Member, command: &mut Command) -> Self {
         let log = member.scratch.join(format!("{}.shadow.log", member.name));
         fs::write(&log, "").expect("a log file");
-        Self {
-            process: Process::spawn(command, &log),
-        }
+        Self { process: Process::spawn(command, &log) }
     }
 
     /// Starts a shadow of `member`, and waits for its first comparison.
@@ -54,15 +48,8 @@ impl Shadow {
 
     /// Waits until the output contains `text`. The shadow must not end first.
     pub async fn prints(&mut self, text: &str) {
-        eventually(text, async || {
-            self.process.has_ended() || self.log().contains(text)
-        })
-        .await;
-        assert!(
-            self.log().contains(text),
-            "the shadow does not print {text:?}:\n{}",
-            self.log()
-        );
+        eventually(text, async || self.process.has_ended() || self.log().contains(text)).await;
+        assert!(self.log().contains(text), "the shadow does not print {text:?}:\n{}", self.log());
     }
 
     /// Waits for the end, which must have this exit code, and returns the output.

@@ -83,11 +83,7 @@ async fn a_copy_that_is_damaged_foreign_or_of_another_history_is_ignored() {
         client.fill(1).await;
         // The copy ends with a change of members, whose entry is the same in both histories.
         let id = client.ids_and_alarms().await.0;
-        etcdctl(
-            &member,
-            &format!("member update {id:x} --peer-urls {}", member.peer_url),
-        )
-        .unwrap();
+        etcdctl(&member, &format!("member update {id:x} --peer-urls {}", member.peer_url)).unwrap();
         Shadow::of(&member, &[]).await.stop().await;
         fs::rename(directory(&member), scratch.path().join(name)).unwrap();
         client.put("last", b"", 0).await;
@@ -95,18 +91,10 @@ async fn a_copy_that_is_damaged_foreign_or_of_another_history_is_ignored() {
     }
     let running = Shadow::of(&member, &[]).await;
     member.kill();
-    shell(
-        scratch.path(),
-        "cp -a m0 original; for name in rows state empty; do cp -a good $name; done",
-    );
-    shell(
-        scratch.path(),
-        "sed s/true/null/ good/state > state/state; : > empty/copy/db",
-    );
+    shell(scratch.path(), "cp -a m0 original; for name in rows state empty; do cp -a good $name; done");
+    shell(scratch.path(), "sed s/true/null/ good/state > state/state; : > empty/copy/db");
     let mut database = fs::read(scratch.path().join("rows/copy/db")).unwrap();
-    (8192..database.len())
-        .step_by(1021)
-        .for_each(|place| database[place] ^= 1);
+    (8192..database.len()).step_by(1021).for_each(|place| database[place] ^= 1);
     fs::write(scratch.path().join("rows/copy/db"), database).unwrap();
     for (copy, reason) in [
         ("foreign0.shadow", "it is a copy of member"),
@@ -120,11 +108,7 @@ async fn a_copy_that_is_damaged_foreign_or_of_another_history_is_ignored() {
         start_on(&mut member, Path::new(copy));
         member.ready().await;
         let log = member.log();
-        assert!(
-            log.lines()
-                .any(|line| line.contains(IGNORED) && line.contains(reason)),
-            "{copy}: {log}"
-        );
+        assert!(log.lines().any(|line| line.contains(IGNORED) && line.contains(reason)), "{copy}: {log}");
         assert_eq!(Some(state(&member).await), expected, "{copy}");
         member.kill();
         shell(scratch.path(), "rm -r m0; cp -a original m0");
@@ -145,16 +129,10 @@ async fn a_move_on_a_copy_that_crashes_at_any_step_can_be_repeated() {
     shell(scratch.path(), "mv m0 original");
     let points = import_points().filter(|point| *point != "importAfterMoveSegment");
     for point in points.chain(["adoptAfterTakeCopy"]) {
-        shell(
-            scratch.path(),
-            "rm -rf m0 copy; cp -a original m0; cp -a m0.shadow copy",
-        );
+        shell(scratch.path(), "rm -rf m0 copy; cp -a original m0; cp -a m0.shadow copy");
         let mut crashing = command_in(&kelson(), scratch.path());
-        member.start_with(
-            crashing
-                .arg("--shadow-dir=copy")
-                .env("GOFAIL_FAILPOINTS", format!("{point}=panic")),
-        );
+        member
+            .start_with(crashing.arg("--shadow-dir=copy").env("GOFAIL_FAILPOINTS", format!("{point}=panic")));
         assert_eq!(member.ended().await.signal(), Some(libc::SIGABRT), "{point}");
         assert!(!member.log().contains(IGNORED), "{point}");
         start_on(&mut member, Path::new("copy"));
@@ -184,22 +162,13 @@ async fn a_copy_of_any_version_is_used_only_if_it_has_etcds_permissions() {
         let lease = format!("--lease={}", granted.split(' ').nth(1).unwrap());
         root(&member, &format!("put foreign 1 {lease}"));
         Shadow::of(&member, &["--user=root:r00t"]).await.stop().await;
-        grants
-            .iter()
-            .filter(|_| history == "grants")
-            .for_each(|line| drop(root(&member, line)));
-        for txn in [lock("first", &lease), lock("second", "")]
-            .iter()
-            .filter(|_| history == "lock")
-        {
+        grants.iter().filter(|_| history == "grants").for_each(|line| drop(root(&member, line)));
+        for txn in [lock("first", &lease), lock("second", "")].iter().filter(|_| history == "lock") {
             fs::write(scratch.path().join("txn"), txn).unwrap();
             let (program, url) = (etcd("etcdctl"), &member.client_url);
             shell(
                 scratch.path(),
-                &format!(
-                    "{} --endpoints {url} --user app:s3cret txn < txn || true",
-                    program.display()
-                ),
+                &format!("{} --endpoints {url} --user app:s3cret txn < txn || true", program.display()),
             );
         }
         root(&member, "put last 1");

@@ -11,10 +11,7 @@ use crate::backup::tools::{kelson, run, shell};
 
 /// Runs a command of `kelson` on the directories of `member`, or on the kept directory `kept` among them.
 fn tool(member: &Member, kept: &str, line: &str) -> Result<String, String> {
-    let wal_dir = member
-        .wal_dir
-        .as_ref()
-        .map_or(String::new(), |path| path.display().to_string());
+    let wal_dir = member.wal_dir.as_ref().map_or(String::new(), |path| path.display().to_string());
     let data_dir = member.data_dir.join(kept);
     let line = format!("{line} --data-dir={} --wal-dir={wal_dir}", data_dir.display());
     run(&kelson(), &member.scratch, &line)
@@ -38,20 +35,11 @@ async fn the_files_that_a_restore_has_replaced_are_read_with_their_log() {
     for has_wal_dir in [false, true] {
         let scratch = tempfile::tempdir().unwrap();
         let (member, revision) = killed(scratch.path(), has_wal_dir).await;
-        member
-            .restore(&kelson(), "old.db --replace --new-revision=1000")
-            .unwrap();
+        member.restore(&kelson(), "old.db --replace --new-revision=1000").unwrap();
         let exported = tool(&member, "member.replaced", "snapshot export kept.db").unwrap();
-        assert!(
-            exported.contains(&format!("exported revision {revision} ")),
-            "{exported}"
-        );
+        assert!(exported.contains(&format!("exported revision {revision} ")), "{exported}");
         assert!(!exported.contains("warning"), "{exported}");
-        assert!(
-            tool(&member, "member.replaced", "wal-dump --all")
-                .unwrap()
-                .contains(r#""kind":"put""#)
-        );
+        assert!(tool(&member, "member.replaced", "wal-dump --all").unwrap().contains(r#""kind":"put""#));
     }
 }
 
@@ -61,10 +49,7 @@ async fn a_restore_that_is_cancelled_before_any_change_leaves_a_member_that_star
     let (mut member, revision) = killed(scratch.path(), true).await;
     let mut restoring = member.restoring(&kelson(), "- --replace --new-revision=1000");
     let mut restore = restoring.stdin(Stdio::piped()).spawn().unwrap();
-    eventually("the staging", async || {
-        scratch.path().join("wal/wal.restoring").exists()
-    })
-    .await;
+    eventually("the staging", async || scratch.path().join("wal/wal.restoring").exists()).await;
     assert!(member.refusal(&kelson()).await.contains("a restore is running"));
     restore.kill().and_then(|()| restore.wait()).unwrap();
     start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
@@ -78,12 +63,7 @@ async fn a_member_that_was_forced_out_cannot_leave() {
     start_all(&mut members, &kelson(), &[]).await;
     members.iter_mut().for_each(Member::kill);
     let [survivor, removed, other] = &mut members;
-    start_all(
-        std::slice::from_mut(survivor),
-        &kelson(),
-        &["--force-new-cluster"],
-    )
-    .await;
+    start_all(std::slice::from_mut(survivor), &kelson(), &["--force-new-cluster"]).await;
     for member in [&mut *removed, &mut *other] {
         member.start(&kelson(), &[]);
         member.ended().await;
@@ -93,10 +73,7 @@ async fn a_member_that_was_forced_out_cannot_leave() {
     removed.start(&kelson(), &[]);
     removed.ended().await;
     let refusal = tool(removed, "", "leave").unwrap_err();
-    assert!(
-        refusal.contains("member/removed") && refusal.contains("was removed"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("member/removed") && refusal.contains("was removed"), "{refusal}");
     // An operator takes the removal back, and without the survivor both are a quorum of the old cluster.
     for member in [&mut *removed, &mut *other] {
         shell(&member.data_dir, "mv member/removed member/was-removed");
@@ -115,10 +92,7 @@ async fn the_refusal_of_an_emptied_member_names_its_leftover_wal_directory() {
     let (mut member, _) = killed(scratch.path(), true).await;
     member.wipe();
     let refusal = member.refusal(&kelson()).await;
-    let named = format!(
-        "--wal-dir {} has a write-ahead log",
-        scratch.path().join("wal").display()
-    );
+    let named = format!("--wal-dir {} has a write-ahead log", scratch.path().join("wal").display());
     assert!(refusal.contains(&named), "{refusal}");
 }
 
@@ -132,9 +106,7 @@ async fn the_doctor_advises_replacing_a_member_that_has_left_alone() {
     members[2].start(&kelson(), &[]);
     members[2].logs("waiting for a member").await;
     eventually("the remedy", async || {
-        let doctor = command(kelson())
-            .args(["doctor", "--endpoints", members[0].endpoint()])
-            .output();
+        let doctor = command(kelson()).args(["doctor", "--endpoints", members[0].endpoint()]).output();
         String::from_utf8_lossy(&doctor.unwrap().stdout).contains("on this member alone, replace it")
     })
     .await;

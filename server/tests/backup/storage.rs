@@ -30,20 +30,14 @@ fn manual() -> Page {
 fn run_block(script: &str, member: &Member) -> String {
     let path = format!("{}:/usr/bin:/bin", kelson().parent().expect("a file").display());
     let mut shell = command_in(Path::new("sh"), &member.scratch);
-    shell.args(["-euc", script]).envs([
-        ("KEYS", "keys"),
-        ("PATH", &path),
-        ("ENDPOINT", &member.client_url),
-    ]);
+    shell.args(["-euc", script]).envs([("KEYS", "keys"), ("PATH", &path), ("ENDPOINT", &member.client_url)]);
     outcome(&mut shell).unwrap_or_else(|error| panic!("{script}{error}"))
 }
 
 /// Returns the files of `member` that contain the planted key or value.
 fn leaks(member: &Member) -> Vec<String> {
     let mut grep = command_in(Path::new("grep"), &member.scratch);
-    grep.args(["-rlF", "-e", KEY, "-e", VALUE])
-        .arg(&member.data_dir)
-        .env("LC_ALL", "C");
+    grep.args(["-rlF", "-e", KEY, "-e", VALUE]).arg(&member.data_dir).env("LC_ALL", "C");
     // A running member renames its spare segments. A search that has missed a file for that reason proves
     // nothing.
     let found = (0..20)
@@ -51,10 +45,7 @@ fn leaks(member: &Member) -> Vec<String> {
         .find(|found| !String::from_utf8_lossy(&found.stderr).contains("No such file"))
         .expect("a search during which no file is renamed");
     assert!(matches!(found.status.code(), Some(0 | 1)), "{found:?}");
-    String::from_utf8_lossy(&found.stdout)
-        .lines()
-        .map(str::to_owned)
-        .collect()
+    String::from_utf8_lossy(&found.stdout).lines().map(str::to_owned).collect()
 }
 
 /// Puts enough rows for a dictionary, each of which compresses about tenfold.
@@ -81,20 +72,13 @@ fn file_bytes(member: &Member) -> i64 {
 }
 
 async fn status(member: &Member) -> pb::StatusResponse {
-    let response = Client::of(member)
-        .await
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await;
+    let response = Client::of(member).await.maintenance().status(pb::StatusRequest {}).await;
     response.expect("a status").into_inner()
 }
 
 async fn defragment(member: &Member) {
     let mut client = Client::of(member).await.maintenance();
-    client
-        .defragment(pb::DefragmentRequest {})
-        .await
-        .expect("a defragmentation");
+    client.defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
 }
 
 #[tokio::test]
@@ -105,11 +89,7 @@ async fn encryption_is_turned_on_rotated_and_turned_off_one_member_at_a_time() {
     plant(&members[0], 120).await;
     let expected = state(&members[0]).await;
     let page = manual();
-    for (change, encrypts) in [
-        (FIRST_KEY, true),
-        ("Rotate the key 1", true),
-        ("Turn it off 1", false),
-    ] {
+    for (change, encrypts) in [(FIRST_KEY, true), ("Rotate the key 1", true), ("Turn it off 1", false)] {
         run_block(page.block(change), &members[0]);
         for member in &mut members {
             member.stop().await;
@@ -118,10 +98,7 @@ async fn encryption_is_turned_on_rotated_and_turned_off_one_member_at_a_time() {
             assert_eq!([is_in("snap/db"), is_in(".wal")], [change == FIRST_KEY; 2]);
             member.start(&kelson(), &[KEY_FILE]);
             member.ready().await;
-            assert_eq!(
-                run_block(page.block(WAIT), member).contains("encryption key"),
-                encrypts
-            );
+            assert_eq!(run_block(page.block(WAIT), member).contains("encryption key"), encrypts);
             assert!(!encrypts || leaks(member).is_empty(), "{:?}", leaks(member));
             assert_eq!(state(member).await, expected);
         }
@@ -150,10 +127,7 @@ async fn an_encrypted_member_never_writes_plaintext_and_a_wrong_key_changes_noth
     fs::write(scratch.path().join("wrong"), format!("{}=", "A".repeat(43))).unwrap();
     for (flag, why) in [
         ("--compression", "no key was given"),
-        (
-            "--encryption-key-file=wrong",
-            "the keys given are 66687aadf862bd77",
-        ),
+        ("--encryption-key-file=wrong", "the keys given are 66687aadf862bd77"),
         ("--encryption-key-file=absent", "No such file"),
     ] {
         member.start(&kelson(), &[flag]);
@@ -174,9 +148,7 @@ async fn an_encrypted_member_never_writes_plaintext_and_a_wrong_key_changes_noth
 
     // A restore writes an index file, too.
     member.wipe();
-    member
-        .restore_unchanged(&kelson(), &format!("saved.db {KEY_FILE}"))
-        .unwrap();
+    member.restore_unchanged(&kelson(), &format!("saved.db {KEY_FILE}")).unwrap();
     assert!(member.data_dir.join("member/snap/db.index").exists());
     assert_eq!(leaks(&member), [""; 0]);
     member.start(&kelson(), &[KEY_FILE]);
@@ -201,11 +173,7 @@ async fn a_crash_at_each_step_of_a_conversion_loses_nothing() {
     run_block(manual().block(FIRST_KEY), &member);
     for point in ["defragAfterCopyStep", "defragBeforeRename", "defragAfterRename"] {
         let mut command = command_in(&kelson(), scratch.path());
-        member.start_with(
-            command
-                .arg(KEY_FILE)
-                .env("GOFAIL_FAILPOINTS", format!("{point}=panic")),
-        );
+        member.start_with(command.arg(KEY_FILE).env("GOFAIL_FAILPOINTS", format!("{point}=panic")));
         assert!(!member.ended().await.success() && member.log().contains(point));
     }
     member.start(&kelson(), &[KEY_FILE]);
@@ -231,9 +199,7 @@ async fn sizes_are_plain_bytes_or_the_file_and_a_defragmentation_returns_the_spa
     assert!(file_bytes(&members[0]) < in_use / 4 && file_bytes(&members[1]) > in_use);
 
     let client = Client::of(&members[1]).await;
-    client
-        .compact(client.delete_prefix(&format!("{KEY}/")).await)
-        .await;
+    client.compact(client.delete_prefix(&format!("{KEY}/")).await).await;
     let is_compacted = async || status(&members[1]).await.db_size_in_use < in_use / 10;
     eventually("the compaction", is_compacted).await;
     assert!(status(&members[1]).await.db_size > in_use);
@@ -249,24 +215,12 @@ async fn a_defragmentation_is_carried_out_although_its_client_leaves_during_the_
     member.start_with(command_in(&kelson(), scratch.path()).envs([slow_compaction]));
     member.ready().await;
     plant(&member, 10).await;
-    let inode = || {
-        fs::metadata(member.data_dir.join("member/snap/db"))
-            .unwrap()
-            .ino()
-    };
+    let inode = || fs::metadata(member.data_dir.join("member/snap/db")).unwrap().ino();
     let (client, before) = (Client::of(&member).await, inode());
     let revision = client.delete_prefix(KEY).await;
-    let compaction = pb::CompactionRequest {
-        revision,
-        physical: false,
-    };
-    pb::kv_client::KvClient::new(client.0)
-        .compact(compaction)
-        .await
-        .unwrap();
-    tokio::time::timeout(std::time::Duration::from_secs(1), defragment(&member))
-        .await
-        .unwrap_err();
+    let compaction = pb::CompactionRequest { revision, physical: false };
+    pb::kv_client::KvClient::new(client.0).compact(compaction).await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_secs(1), defragment(&member)).await.unwrap_err();
     eventually("a new file", async || inode() != before).await;
 }
 
@@ -282,16 +236,11 @@ async fn an_idle_member_deletes_the_log_that_its_database_covers() {
     }
     client.compact(client.delete_prefix("large").await).await;
     defragment(&member).await;
-    let is_segment = |path: &PathBuf| {
-        path.file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with('0'))
-    };
+    let is_segment =
+        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('0'));
     let segments = || {
         let entries = fs::read_dir(member.data_dir.join("member/wal")).unwrap();
-        entries
-            .map(|entry| entry.unwrap().path())
-            .filter(is_segment)
-            .count()
+        entries.map(|entry| entry.unwrap().path()).filter(is_segment).count()
     };
     assert!(segments() > 3);
     eventually("a single segment", async || segments() == 1).await;

@@ -21,17 +21,12 @@ pub fn etcd(program: &str) -> PathBuf {
 
 /// etcd's offline tool, which is `etcdctl` in 3.4.
 pub fn etcdutl() -> PathBuf {
-    Some(etcd("etcdutl"))
-        .filter(|path| path.exists())
-        .unwrap_or_else(|| etcd("etcdctl"))
+    Some(etcd("etcdutl")).filter(|path| path.exists()).unwrap_or_else(|| etcd("etcdctl"))
 }
 
 /// The fail points of a restore and an adoption.
 pub fn import_points() -> impl Iterator<Item = &'static str> {
-    POINTS
-        .iter()
-        .map(|(point, _)| *point)
-        .filter(|point| point.starts_with("import"))
+    POINTS.iter().map(|(point, _)| *point).filter(|point| point.starts_with("import"))
 }
 
 /// Crashes `command` at each hit of each fail point of an exchange, always on the present files of the
@@ -52,12 +47,8 @@ pub async fn at_each_crash(
                 fs::remove_dir_all(directory).expect("removable");
                 // An exchange only renames the member's files, so links serve as a copy.
                 let mut link = command_in(Path::new("cp"), &member.scratch);
-                outcome(
-                    link.arg("-al")
-                        .arg(directory.with_extension("original"))
-                        .arg(directory),
-                )
-                .expect("links");
+                outcome(link.arg("-al").arg(directory.with_extension("original")).arg(directory))
+                    .expect("links");
             }
             let skipped = format!("{hits}*off->").repeat(hits.min(1));
             let armed = format!("{point}={skipped}panic");
@@ -106,17 +97,9 @@ pub fn files(member: &Member) -> BTreeMap<PathBuf, Option<u32>> {
 pub fn tree(directory: &Path) -> BTreeMap<PathBuf, Option<u32>> {
     let (mut found, mut pending) = (BTreeMap::new(), vec![directory.to_owned()]);
     while let Some(next) = pending.pop() {
-        for path in fs::read_dir(next)
-            .expect("a directory")
-            .map(|entry| entry.expect("an entry").path())
-        {
-            let checksum = path
-                .is_file()
-                .then(|| crc32fast::hash(&fs::read(&path).expect("readable")));
-            found.insert(
-                path.strip_prefix(directory).expect("below it").to_owned(),
-                checksum,
-            );
+        for path in fs::read_dir(next).expect("a directory").map(|entry| entry.expect("an entry").path()) {
+            let checksum = path.is_file().then(|| crc32fast::hash(&fs::read(&path).expect("readable")));
+            found.insert(path.strip_prefix(directory).expect("below it").to_owned(), checksum);
             pending.extend(checksum.is_none().then_some(path));
         }
     }

@@ -27,43 +27,27 @@ impl Traffic {
     pub async fn new(member: &Member, seed: u64, has_auth: bool) -> Self {
         let (channel, mut tokens) = (member.channel().await, Vec::new());
         for (name, password) in USERS.into_iter().filter(|_| has_auth) {
-            let request = pb::AuthenticateRequest {
-                name: name.into(),
-                password: password.into(),
-            };
+            let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
             let login = eventually("a token", async || {
-                AuthClient::new(channel.clone())
-                    .authenticate(request.clone())
-                    .await
-                    .ok()
+                AuthClient::new(channel.clone()).authenticate(request.clone()).await.ok()
             });
             tokens.push(login.await.into_inner().token);
         }
         let random = Random::new(seed);
-        Self {
-            channel,
-            random,
-            tokens,
-        }
+        Self { channel, random, tokens }
     }
 
     fn request<T>(&self, user: usize, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(Duration::from_secs(10));
         if let Some(token) = self.tokens.get(user) {
-            request
-                .metadata_mut()
-                .insert("token", token.parse().expect("ASCII"));
+            request.metadata_mut().insert("token", token.parse().expect("ASCII"));
         }
         request
     }
 
     fn key(&mut self) -> String {
-        format!(
-            "{}/{}",
-            ["app", "app", "other"][self.random.place(3)],
-            self.random.below(12)
-        )
+        format!("{}/{}", ["app", "app", "other"][self.random.place(3)], self.random.below(12))
     }
 
     fn lease(&mut self) -> i64 {
@@ -82,16 +66,8 @@ impl Traffic {
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let key = self.key();
-        let range_end = if self.random.chance(1, 3) {
-            format!("{key}~")
-        } else {
-            String::new()
-        };
-        pb::DeleteRangeRequest {
-            key: key.into(),
-            range_end: range_end.into(),
-            prev_kv: false,
-        }
+        let range_end = if self.random.chance(1, 3) { format!("{key}~") } else { String::new() };
+        pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false }
     }
 
     fn txn(&mut self, depth: u32) -> pb::TxnRequest {
@@ -107,25 +83,15 @@ impl Traffic {
                 1 => Request::RequestDeleteRange(self.delete()),
                 _ => Request::RequestPut(self.put()),
             });
-            operations
-                .map(|request| pb::RequestOp {
-                    request: Some(request),
-                })
-                .collect()
+            operations.map(|request| pb::RequestOp { request: Some(request) }).collect()
         });
-        pb::TxnRequest {
-            compare: vec![compare],
-            success,
-            failure,
-        }
+        pb::TxnRequest { compare: vec![compare], success, failure }
     }
 
     /// Sends `count` requests, and returns how many succeeded.
     pub async fn send(&mut self, count: usize) -> usize {
-        let (mut kv, mut leases) = (
-            KvClient::new(self.channel.clone()),
-            LeaseClient::new(self.channel.clone()),
-        );
+        let (mut kv, mut leases) =
+            (KvClient::new(self.channel.clone()), LeaseClient::new(self.channel.clone()));
         let mut succeeded = 0;
         for _ in 0..count {
             let (user, id) = (self.random.place(2), self.lease());
@@ -135,10 +101,7 @@ impl Traffic {
                     .lease_grant(self.request(user, pb::LeaseGrantRequest { id, ttl: 900 }))
                     .await
                     .is_ok(),
-                1 => leases
-                    .lease_revoke(self.request(user, pb::LeaseRevokeRequest { id }))
-                    .await
-                    .is_ok(),
+                1 => leases.lease_revoke(self.request(user, pb::LeaseRevokeRequest { id })).await.is_ok(),
                 2 | 3 => kv.delete_range(self.request(user, delete)).await.is_ok(),
                 4..8 => kv.txn(self.request(user, txn)).await.is_ok(),
                 _ => kv.put(self.request(user, put)).await.is_ok(),
@@ -151,15 +114,10 @@ impl Traffic {
     pub async fn compact(&self) -> i64 {
         let mut kv = KvClient::new(self.channel.clone());
         let put = eventually("a put", async || {
-            kv.put(self.request(0, put_leased("mark", Vec::new(), 0)))
-                .await
-                .ok()
+            kv.put(self.request(0, put_leased("mark", Vec::new(), 0))).await.ok()
         });
         let revision = put.await.into_inner().header.expect("a header").revision;
-        let compaction = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let compaction = pb::CompactionRequest { revision, physical: true };
         kv.compact(self.request(0, compaction)).await.expect("compact");
         revision
     }

@@ -22,11 +22,7 @@ async fn single(scratch: &Path, program: &Path) -> (Member, Client) {
 
 /// Runs `kelson snapshot` with `line` on the last snapshot of `member`.
 fn snapshot(member: &Member, line: &str) -> Result<String, String> {
-    run(
-        &kelson(),
-        &member.scratch,
-        &format!("snapshot {line} s.db --endpoints {}", member.client_url),
-    )
+    run(&kelson(), &member.scratch, &format!("snapshot {line} s.db --endpoints {}", member.client_url))
 }
 
 async fn value(member: &Member, key: &str) -> Option<Vec<u8>> {
@@ -34,9 +30,7 @@ async fn value(member: &Member, key: &str) -> Option<Vec<u8>> {
 }
 
 fn object(metadata: Value) -> Vec<u8> {
-    json!({"apiVersion": "v1", "kind": "Kind", "metadata": metadata})
-        .to_string()
-        .into_bytes()
+    json!({"apiVersion": "v1", "kind": "Kind", "metadata": metadata}).to_string().into_bytes()
 }
 
 fn owned_by(name: &str, uid: &str) -> Vec<u8> {
@@ -62,9 +56,7 @@ async fn a_bad_deployment_is_undone(program: &Path) {
     let first = client.put("/changed", b"new\x1b[2J\xc2\x9b", 0).await;
     client.delete_prefix("/deleted").await;
     client.put("/created", "né\u{202e}w".as_bytes(), 0).await;
-    client
-        .put("/leased", b"new", member.client().grant(600).await)
-        .await;
+    client.put("/leased", b"new", member.client().grant(600).await).await;
     client.put("/binary", &[0xff; 9], 0).await;
     client.put("/late", b"new", 0).await;
     let last = client.put("/fixed", b"new", 0).await;
@@ -72,12 +64,8 @@ async fn a_bad_deployment_is_undone(program: &Path) {
     save(&member, "s.db").await;
     client.put("/late", b"good", 0).await;
 
-    let undo = |flags| {
-        snapshot(
-            &member,
-            &format!("undo --from-revision {first} --to-revision {last} {flags}"),
-        )
-    };
+    let undo =
+        |flags| snapshot(&member, &format!("undo --from-revision {first} --to-revision {last} {flags}"));
     let before = client.keys_at(0).await;
     assert!(undo("--apply").expect_err("conflicts").contains("touched too: 2"));
     let plan = undo("--skip-conflicts").expect("a plan");
@@ -106,19 +94,11 @@ async fn a_bad_deployment_is_undone(program: &Path) {
         ("/fixed", Some("good")),
         ("/late", Some("good")),
     ] {
-        assert_eq!(
-            value(&member, key).await.as_deref(),
-            expected.map(str::as_bytes),
-            "{key}"
-        );
+        assert_eq!(value(&member, key).await.as_deref(), expected.map(str::as_bytes), "{key}");
     }
     client.compact(first).await;
     save(&member, "s.db").await;
-    assert!(
-        undo("")
-            .expect_err("a compaction")
-            .contains("lacks the state before revision")
-    );
+    assert!(undo("").expect_err("a compaction").contains("lacks the state before revision"));
 }
 
 #[tokio::test]
@@ -138,9 +118,7 @@ async fn an_object_is_deleted_only_without_finalizers_and_dependents() {
     let (member, client) = single(scratch.path(), &kelson()).await;
     let key = |name| format!("/registry/configmaps/shop/{name}");
     let with_finalizer = object(json!({"uid": "1", "finalizers": ["example.com/clean"]}));
-    let first = client
-        .put("/registry/namespaces/shop", &object(json!({"uid": "0"})), 0)
-        .await;
+    let first = client.put("/registry/namespaces/shop", &object(json!({"uid": "0"})), 0).await;
     for (name, value) in [
         ("final", with_finalizer.clone()),
         ("packed", compressed(&with_finalizer)),
@@ -160,10 +138,7 @@ async fn an_object_is_deleted_only_without_finalizers_and_dependents() {
         (key("final"), "has the finalizer example.com/clean"),
         (key("packed"), "has the finalizer example.com/clean"),
         (key("owner"), &*key("dependent")),
-        (
-            "/registry/namespaces/shop".to_owned(),
-            "has objects that would stay behind",
-        ),
+        ("/registry/namespaces/shop".to_owned(), "has objects that would stay behind"),
     ] {
         let error = undo(&[key]).unwrap_err();
         assert!(error.contains(refusal), "{error}");
@@ -182,9 +157,7 @@ async fn owners_are_written_first_and_several_transactions_wait_for_the_controll
     member.ready().await;
     let client = Client::of(&member).await;
     let key = |name: &str| format!("/registry/configmaps/shop/{name}");
-    client
-        .put("/registry/namespaces/shop", &object(json!({"uid": "0"})), 0)
-        .await;
+    client.put("/registry/namespaces/shop", &object(json!({"uid": "0"})), 0).await;
     for name in ["large-1", "large-2"] {
         let large = object(json!({"annotations": {"a": "x".repeat(30_000)}}));
         client.put(&key(name), &large, 0).await;
@@ -207,14 +180,9 @@ async fn owners_are_written_first_and_several_transactions_wait_for_the_controll
         }
     };
     let put_back = async |flags: String| {
-        let line = format!(
-            "snapshot put-back s.db --endpoints {} --apply {flags}",
-            member.client_url
-        );
+        let line = format!("snapshot put-back s.db --endpoints {} --apply {flags}", member.client_url);
         let scratch = scratch.path().to_owned();
-        tokio::task::spawn_blocking(move || run(&kelson(), &scratch, &line))
-            .await
-            .unwrap()
+        tokio::task::spawn_blocking(move || run(&kelson(), &scratch, &line)).await.unwrap()
     };
     let attempts = async {
         let error = put_back("--namespace shop".to_owned()).await.unwrap_err();
@@ -223,9 +191,7 @@ async fn owners_are_written_first_and_several_transactions_wait_for_the_controll
         let both = format!("--exact {} --exact {}", key("large-1"), key("large-2"));
         let error = put_back(both).await.unwrap_err();
         assert!(error.contains("is renewing its lease"), "{error}");
-        put_back(format!("--exact {}", key("0")))
-            .await
-            .expect("one transaction is atomic");
+        put_back(format!("--exact {}", key("0"))).await.expect("one transaction is atomic");
     };
     tokio::select! {
         () = renewals => unreachable!("the renewals do not end"),
@@ -247,14 +213,10 @@ async fn another_cluster_gets_no_keys_and_later_changes_are_mentioned() {
     save(&member, "s.db").await;
     client.put("/later", b"bad", 0).await;
     let undo = |target: &Member| {
-        let line = format!(
-            "snapshot undo s.db --from-revision {first} --apply --endpoints {}",
-            target.client_url
-        );
-        let output = kelson_launcher::command_in(&kelson(), scratch.path())
-            .args(line.split(' '))
-            .output()
-            .unwrap();
+        let line =
+            format!("snapshot undo s.db --from-revision {first} --apply --endpoints {}", target.client_url);
+        let output =
+            kelson_launcher::command_in(&kelson(), scratch.path()).args(line.split(' ')).output().unwrap();
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
     assert!(matches!(undo(&other), (false, error) if error.contains("check --endpoints")));

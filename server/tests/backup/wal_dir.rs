@@ -36,12 +36,7 @@ async fn restore_without_the_flag(server: &Path, tool: &Path) {
 
         // The remedy that the refusal gives.
         shell(scratch, "rm -r wal/*");
-        assert!(
-            member
-                .refusal(&kelson())
-                .await
-                .contains("a restore without --wal-dir")
-        );
+        assert!(member.refusal(&kelson()).await.contains("a restore without --wal-dir"));
         shell(scratch, "mv m0/member/wal/* wal");
         member.start(&kelson(), &[]);
         member.ready().await;
@@ -74,10 +69,5 @@ async fn the_old_data_directory_is_refused_with_the_restored_wal() {
     shell(scratch.path(), "mv m0 old; rm -r wal");
     member.restore_unchanged(&kelson(), "s.db").unwrap();
     shell(scratch.path(), "rm -r m0; mv old m0");
-    assert!(
-        member
-            .refusal(&kelson())
-            .await
-            .contains("does not belong to the database")
-    );
+    assert!(member.refusal(&kelson()).await.contains("does not belong to the database"));
 }

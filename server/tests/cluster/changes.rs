@@ -48,8 +48,7 @@ impl Members {
     /// Waits until all running members serve and `member` has applied its promotion. Returns its id.
     pub async fn wait_until_voter(&mut self, member: usize) -> u64 {
         self.wait_until_healthy().await;
-        self.wait_for_metric(member, "kelson_cluster_joining_voters", 0)
-            .await;
+        self.wait_for_metric(member, "kelson_cluster_joining_voters", 0).await;
         self.client(member).member_id().await
     }
 
@@ -58,11 +57,7 @@ impl Members {
         let target_id = self.client(member).member_id().await;
         eventually("the leadership transfer", || async {
             let leader = self.client(self.leader(member).await);
-            leader
-                .maintenance()
-                .move_leader(pb::MoveLeaderRequest { target_id })
-                .await
-                .ok()?;
+            leader.maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await.ok()?;
             (self.status(member).await?.leader == target_id).then_some(())
         })
         .await;
@@ -104,9 +99,7 @@ impl Members {
     /// Returns the member's log lines with this message.
     pub fn logged(&self, member: usize, message: &str) -> Vec<Value> {
         let log = self.log(member);
-        let lines = log
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         lines.filter(|line| line["msg"] == message).collect()
     }
 
@@ -122,11 +115,7 @@ impl Members {
         // The member may not listen yet.
         eventually(&sample, async || {
             TcpStream::connect(endpoint).await.is_ok()
-                && get(endpoint, "/metrics")
-                    .await
-                    .1
-                    .lines()
-                    .any(|line| line == sample)
+                && get(endpoint, "/metrics").await.1.lines().any(|line| line == sample)
         })
         .await;
     }

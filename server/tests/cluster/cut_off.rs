@@ -46,10 +46,7 @@ async fn a_stopped_leader_is_replaced_and_never_answers_from_the_past() {
     let mut answers = Vec::new();
     while !cluster.is_healthy(old).await || answers.is_empty() {
         assert_eq!(cluster[old].exit_status(), None, "{}", cluster.log(old));
-        assert!(
-            stopped_at.elapsed() < STOPPED_FOR + PATIENCE,
-            "the old leader does not recover"
-        );
+        assert!(stopped_at.elapsed() < STOPPED_FOR + PATIENCE, "the old leader does not recover");
         answers.push(cluster.client(old).range(single("z/marker")).await);
     }
     answers.extend(waiting.join_all().await);

@@ -62,13 +62,7 @@ impl Patient {
         let hash = cluster.assert_equal_hashes(revision).await;
         cluster.kill(member);
         let files = files_below(&cluster.data(member).join("member"));
-        Patient {
-            cluster,
-            member,
-            revision,
-            hash,
-            files,
-        }
+        Patient { cluster, member, revision, hash, files }
     }
 
     /// The file whose path ends so.
@@ -83,10 +77,7 @@ impl Patient {
             .files
             .iter()
             .filter(|(path, _)| path.extension().is_some_and(|extension| extension == "wal"));
-        segments
-            .max_by_key(|(_, bytes)| bytes.len())
-            .expect("a segment was left")
-            .clone()
+        segments.max_by_key(|(_, bytes)| bytes.len()).expect("a segment was left").clone()
     }
 
     /// Starts the member and waits until it has refused, or holds what the others hold.
@@ -100,11 +91,7 @@ impl Patient {
                 assert!(!log.contains("panic"), "{log}");
                 assert_eq!(status.code(), Some(1), "{status}: {log}");
                 let last = log.lines().last().unwrap_or_default().to_owned();
-                return if log.contains(IN_TOUCH) {
-                    Start::Noticed(last)
-                } else {
-                    Start::Refused(last)
-                };
+                return if log.contains(IN_TOUCH) { Start::Noticed(last) } else { Start::Refused(last) };
             }
             let client = self.cluster.client(self.member);
             match tokio::time::timeout(ANSWER_TIMEOUT, client.hash_kv(self.revision)).await {
@@ -170,10 +157,7 @@ fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         }
         let mut bytes = fs::read(&path).expect("own data can be read");
         if path.extension().is_some_and(|extension| extension == "wal") {
-            let used = bytes
-                .iter()
-                .rposition(|byte| *byte != 0)
-                .map_or(0, |last| last + 1);
+            let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             bytes.truncate(used);
         }
         files.push((path, bytes));
@@ -182,14 +166,9 @@ fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 fn flip(path: &Path, bit: u64) {
-    let file = fs::File::options()
-        .read(true)
-        .write(true)
-        .open(path)
-        .expect("own data can be opened");
+    let file = fs::File::options().read(true).write(true).open(path).expect("own data can be opened");
     let mut byte = [0];
-    file.read_exact_at(&mut byte, bit / 8)
-        .expect("inside of the file");
+    file.read_exact_at(&mut byte, bit / 8).expect("inside of the file");
     byte[0] ^= 1 << (bit % 8);
     file.write_all_at(&byte, bit / 8).expect("writable");
 }
@@ -201,10 +180,7 @@ async fn a_damaged_or_missing_file_keeps_the_member_away() {
     let middle = bytes.len() as u64 / 2;
     flip(&segment, 8 * middle);
     let Start::Refused(line) = patient.start().await else {
-        panic!(
-            "a log that is damaged at byte {middle} of {} was accepted",
-            bytes.len()
-        );
+        panic!("a log that is damaged at byte {middle} of {} was accepted", bytes.len());
     };
     assert!(line.contains(&segment.display().to_string()), "{line}");
     assert!(line.contains("is damaged at byte"), "{line}");
@@ -256,10 +232,7 @@ async fn a_flipped_bit_is_refused_by_name_or_does_no_harm() {
                 }
             };
             let name = path.file_name().expect("a file").to_string_lossy();
-            assert!(
-                line.contains(name.as_ref()),
-                "bit {bit} of the {kind} (seed {seed}): {line}"
-            );
+            assert!(line.contains(name.as_ref()), "bit {bit} of the {kind} (seed {seed}): {line}");
         }
         println!(
             "damage: {flips} flips in the {kind}: {refused} refused by name at the start, {noticed} later, {equal} did no harm, 0 came back different"
@@ -276,11 +249,7 @@ async fn a_member_that_lost_what_it_had_acknowledged_harms_nobody_else() {
     patient.cluster.spawn(member);
     patient.cluster.wait_until_healthy().await;
     let leader = patient.cluster.leader(member).await;
-    patient
-        .cluster
-        .client(member)
-        .put("k/000", "acknowledged by all")
-        .await;
+    patient.cluster.client(member).put("k/000", "acknowledged by all").await;
     let revision = patient.cluster.client(member).revision().await;
     patient.cluster.assert_equal_hashes(revision).await;
     patient.cluster.kill(member);
@@ -297,17 +266,10 @@ async fn a_member_that_lost_what_it_had_acknowledged_harms_nobody_else() {
         client.put(&format!("k/{n:03}"), "without the member").await;
     }
     for other in others {
-        assert!(
-            patient.cluster[other].exit_status().is_none(),
-            "a member in good health ended"
-        );
+        assert!(patient.cluster[other].exit_status().is_none(), "a member in good health ended");
         assert_eq!(patient.cluster.leader(other).await, leader);
     }
     let log = patient.cluster.log(leader);
-    assert_eq!(
-        log.matches("the log of a remote peer went back").count(),
-        1,
-        "told once"
-    );
+    assert_eq!(log.matches("the log of a remote peer went back").count(), 1, "told once");
     println!("damage: a member restored from an old copy was noticed by the leader, and the others went on");
 }

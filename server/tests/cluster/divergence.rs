@@ -91,19 +91,10 @@ async fn a_member_whose_state_differs_stays_stopped_and_the_others_go_on() {
     }
     assert_eq!(cluster.logged(victim, SERVES).len(), served);
     let mut export = command(kelson());
-    export
-        .args(["snapshot", "export"])
-        .arg(cluster.data(victim).with_extension("db"));
-    let export = export
-        .arg("--data-dir")
-        .arg(cluster.data(victim))
-        .output()
-        .expect("the binary starts");
+    export.args(["snapshot", "export"]).arg(cluster.data(victim).with_extension("db"));
+    let export = export.arg("--data-dir").arg(cluster.data(victim)).output().expect("the binary starts");
     let refusal = String::from_utf8_lossy(&export.stderr);
-    assert!(
-        !export.status.success() && refusal.contains("differs from a peer's"),
-        "{refusal}"
-    );
+    assert!(!export.status.success() && refusal.contains("differs from a peer's"), "{refusal}");
 
     let mut revision = 0;
     for member in (0..MEMBERS).filter(|&member| member != victim) {
@@ -131,11 +122,7 @@ async fn two_members_that_differ_serve_nothing_until_the_third_decides() {
         for member in [wrong, right] {
             if cluster[member].exit_status().is_some() {
                 assert!(cluster.log(member).contains("no quorum agrees on either"));
-                assert!(
-                    served
-                        .insert(member, cluster.logged(member, SERVES).len())
-                        .is_none()
-                );
+                assert!(served.insert(member, cluster.logged(member, SERVES).len()).is_none());
                 cluster.spawn(member);
             }
         }
@@ -165,17 +152,11 @@ async fn two_members_that_differ_serve_nothing_until_the_third_decides() {
 /// Makes the database of a dead member hold one log entry as applied that it has not applied. None if the log
 /// has no entry beyond the checkpoint: then the member would be refused at its start instead.
 fn skip_one_entry(data: &Path, ids: (u64, u64)) -> Option<LogPosition> {
-    let options = StoreOptions {
-        database: data.join("member/snap/db"),
-        cache: CacheBudget::default(),
-    };
+    let options = StoreOptions { database: data.join("member/snap/db"), cache: CacheBudget::default() };
     let mut store =
         Store::open(Arc::new(RealDisk::new()), options).expect("a killed member's database opens");
     let applied = store.applied()?;
-    let next = LogPosition {
-        index: applied.index + 1,
-        ..applied
-    };
+    let next = LogPosition { index: applied.index + 1, ..applied };
     (next <= newest_of_log(data, ids)?).then(|| {
         store.apply_blank(next).expect("the position follows");
         store.checkpointer().step(true).expect("the disk is sound");

@@ -27,10 +27,7 @@ fn findings(cluster: &Members, severity: &str) -> Vec<Value> {
 
 /// Waits until the only fault is of `check`, names `member`, and has `words`.
 async fn only_fault(cluster: &Members, check: &str, member: Option<u64>, words: &str) {
-    let (member, last) = (
-        member.map(|id| format!("{id:x}")),
-        std::cell::Cell::new(Vec::new()),
-    );
+    let (member, last) = (member.map(|id| format!("{id:x}")), std::cell::Cell::new(Vec::new()));
     eventually(words, async || {
         let faults = findings(cluster, "fault");
         if last.replace(faults.clone()) != faults {
@@ -61,11 +58,7 @@ fn certify(cluster: &mut Members, member: usize, name: &str) {
         std::fs::write(&certificate, made.cert.pem()).expect("scratch space is writable");
         std::fs::write(&key, made.signing_key.serialize_pem()).expect("scratch space is writable");
     }
-    for (flag, file) in [
-        ("cert", &certificate),
-        ("trusted-ca", &certificate),
-        ("key", &key),
-    ] {
+    for (flag, file) in [("cert", &certificate), ("trusted-ca", &certificate), ("key", &key)] {
         cluster.set_flag(member, &format!("peer-{flag}-file"), &file.display().to_string());
     }
 }
@@ -83,22 +76,10 @@ async fn a_member_with_a_certificate_of_another_ca_or_without_tls_is_the_only_on
     let id = Some(cluster.client(2).member_id().await);
 
     cluster.kill(2);
-    only_fault(
-        &cluster,
-        "unreachable",
-        id,
-        "is unreachable: the connection is refused",
-    )
-    .await;
+    only_fault(&cluster, "unreachable", id, "is unreachable: the connection is refused").await;
     certify(&mut cluster, 2, "other");
     cluster.spawn(2);
-    only_fault(
-        &cluster,
-        "unreachable",
-        id,
-        "is cut off from m0, m1: a TLS certificate is rejected",
-    )
-    .await;
+    only_fault(&cluster, "unreachable", id, "is cut off from m0, m1: a TLS certificate is rejected").await;
 
     cluster.kill(2);
     certify(&mut cluster, 2, "good");
@@ -119,11 +100,7 @@ async fn a_wrong_port_another_cluster_and_a_name_that_does_not_resolve_are_told_
     only_fault(&cluster, "one_way_link", Some(id), words).await;
 
     cluster.kill(2);
-    let mut foreign = Member::new(
-        &cluster[2].scratch,
-        "foreign",
-        &["--initial-cluster-token=foreign"],
-    );
+    let mut foreign = Member::new(&cluster[2].scratch, "foreign", &["--initial-cluster-token=foreign"]);
     foreign.peer_url = cluster[2].peer_url.clone();
     Member::bootstrap(std::slice::from_mut(&mut foreign));
     foreign.start(&kelson(), &[]);
@@ -132,10 +109,7 @@ async fn a_wrong_port_another_cluster_and_a_name_that_does_not_resolve_are_told_
     // A label above 63 bytes fails without a query.
     let url = format!("http://{}.invalid:2380", "x".repeat(64));
     let client = cluster.client(0);
-    eventually("the update", async || {
-        client.update_member(id, &[&url]).await.ok()
-    })
-    .await;
+    eventually("the update", async || client.update_member(id, &[&url]).await.ok()).await;
     only_fault(&cluster, "unreachable", Some(id), "a DNS name does not resolve").await;
 }
 
@@ -163,9 +137,7 @@ async fn a_downgrade_and_settings_that_differ_or_are_unsafe_are_advice() {
         eventually(&format!("the advice {expected:?}"), async || {
             let mut advice = findings(cluster, "advice");
             advice.retain(|found| {
-                ["downgrade", "unsafe_no_fsync", "quotas"]
-                    .iter()
-                    .any(|it| found["check"] == *it)
+                ["downgrade", "unsafe_no_fsync", "quotas"].iter().any(|it| found["check"] == *it)
             });
             advice.iter().map(|found| &found["check"]).eq(expected)
         })
@@ -173,10 +145,7 @@ async fn a_downgrade_and_settings_that_differ_or_are_unsafe_are_advice() {
     };
     advises(&cluster, &[]).await;
     let client = cluster.client(0);
-    eventually("the downgrade", async || {
-        client.downgrade(Enable, "3.6").await.ok()
-    })
-    .await;
+    eventually("the downgrade", async || client.downgrade(Enable, "3.6").await.ok()).await;
     advises(&cluster, &["downgrade"]).await;
     client.downgrade(Cancel, "").await.unwrap();
 
@@ -190,9 +159,7 @@ async fn a_downgrade_and_settings_that_differ_or_are_unsafe_are_advice() {
 /// Starts a cluster whose members have certificate files of their own, from one CA. Returns it with that CA.
 async fn start_with_peer_tls() -> (Members, rcgen::CertifiedIssuer<'static, rcgen::KeyPair>) {
     let mut parameters = rcgen::CertificateParams::default();
-    parameters
-        .distinguished_name
-        .push(rcgen::DnType::CommonName, "ca");
+    parameters.distinguished_name.push(rcgen::DnType::CommonName, "ca");
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("randomness");
     let ca = rcgen::CertifiedIssuer::self_signed(parameters, key).expect("valid parameters");
@@ -248,33 +215,16 @@ async fn a_renewal_that_would_break_the_next_restart_is_named_until_it_is_correc
     wait_for_a_check_of_the_certificates().await;
 
     renew(&cluster[2], &ca, "127.0.0.77", &[]);
-    only_fault(
-        &cluster,
-        "refused_certificate",
-        id,
-        "valid for 127.0.0.77, not 127.0.0.1",
-    )
-    .await;
+    only_fault(&cluster, "refused_certificate", id, "valid for 127.0.0.77, not 127.0.0.1").await;
     cluster[2].logs("peers will refuse this certificate").await;
-    renew(
-        &cluster[2],
-        &ca,
-        "127.0.0.1",
-        &[rcgen::ExtendedKeyUsagePurpose::ServerAuth],
-    );
+    renew(&cluster[2], &ca, "127.0.0.1", &[rcgen::ExtendedKeyUsagePurpose::ServerAuth]);
     only_fault(&cluster, "refused_certificate", id, "InvalidPurpose").await;
     renew(&cluster[2], &ca, "127.0.0.1", &[]);
     no_fault(&cluster).await;
 
     let other_key = peer_file(&cluster[1], "key");
     std::fs::copy(other_key, peer_file(&cluster[2], "key")).expect("scratch space is writable");
-    only_fault(
-        &cluster,
-        "unloadable_certificate",
-        id,
-        "private key does not match",
-    )
-    .await;
+    only_fault(&cluster, "unloadable_certificate", id, "private key does not match").await;
     renew(&cluster[2], &ca, "127.0.0.1", &[]);
     no_fault(&cluster).await;
 }
@@ -302,19 +252,10 @@ async fn a_member_that_has_left_its_peer_url_is_named_until_the_list_is_updated(
     cluster.kill(2);
     cluster[2].peer_url = unused_url();
     cluster.spawn(2);
-    only_fault(
-        &cluster,
-        "peer_url",
-        Some(id),
-        &format!("the member list has {listed}"),
-    )
-    .await;
+    only_fault(&cluster, "peer_url", Some(id), &format!("the member list has {listed}")).await;
 
     let (client, url) = (cluster.client(0), cluster[2].peer_url.clone());
-    eventually("the update", async || {
-        client.update_member(id, &[&url]).await.ok()
-    })
-    .await;
+    eventually("the update", async || client.update_member(id, &[&url]).await.ok()).await;
     no_fault(&cluster).await;
 
     // The flag only matters at the first start, so another value is harmless while the listed URL works.

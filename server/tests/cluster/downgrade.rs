@@ -39,10 +39,7 @@ async fn a_downgrade_keeps_the_level_and_all_features_and_outlasts_a_restart() {
             .env("ETCDCTL_ENDPOINTS", &endpoint);
         outcome(&mut shell).unwrap();
     };
-    eventually("the cluster version", async || {
-        client.downgrade(Validate, "3.6").await.ok()
-    })
-    .await;
+    eventually("the cluster version", async || client.downgrade(Validate, "3.6").await.ok()).await;
     follow("Going back 1");
     all_report(&cluster, "3.6.0").await;
     let revision = client.put("during", "the downgrade").await;

@@ -80,9 +80,7 @@ const AT_THE_FOUNDING: &[&str] = &["beforeApplyOneConfChange"];
 /// Returns the points that this run tests: every `KELSON_FAIL_POINT_STRIDE`-th of `points`.
 fn sample<T>(points: &[T]) -> impl Iterator<Item = &T> {
     let stride = number("KELSON_FAIL_POINT_STRIDE", 3).max(1);
-    points
-        .iter()
-        .step_by(usize::try_from(stride).expect("a small stride"))
+    points.iter().step_by(usize::try_from(stride).expect("a small stride"))
 }
 
 /// One HTTP request to a member's fail points: status and body.
@@ -101,18 +99,13 @@ async fn dies_at(cluster: &mut Members, victim: usize, point: &str) {
         assert!(
             tokio::time::Instant::now() < deadline,
             "the member lives; {point} was met {} times",
-            ask(cluster.fail_points(victim), "GET", &format!("{point}/count"), "")
-                .await
-                .1
+            ask(cluster.fail_points(victim), "GET", &format!("{point}/count"), "").await.1
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
     assert!(!status.success(), "{point}: {status}");
     let died_of = format!("failpoint panic: {point}");
-    assert!(
-        cluster.log(victim).contains(&died_of),
-        "it did not die of {point}: {status}"
-    );
+    assert!(cluster.log(victim).contains(&died_of), "it did not die of {point}: {status}");
 }
 
 #[tokio::test]
@@ -137,10 +130,7 @@ async fn a_member_that_dies_at_any_point_loses_nothing() {
             0 => "panic".to_owned(),
             passes => format!("{passes}*off->panic"),
         };
-        assert_eq!(
-            ask(cluster.fail_points(victim), "PUT", point, &terms).await.0,
-            204
-        );
+        assert_eq!(ask(cluster.fail_points(victim), "PUT", point, &terms).await.0, 204);
         match way {
             Way::Compaction => compact(&cluster, observer).await,
             Way::Bytes => write_much(&cluster, observer).await,
@@ -203,13 +193,7 @@ async fn a_member_that_dies_while_it_takes_a_snapshot_takes_it_the_next_time() {
 fn unfinished(directory: &std::path::Path) -> Vec<String> {
     let names = std::fs::read_dir(directory).expect("the directory of the database");
     names
-        .map(|entry| {
-            entry
-                .expect("an entry")
-                .file_name()
-                .to_string_lossy()
-                .into_owned()
-        })
+        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
         .filter(|name| name != "db")
         .collect()
 }
@@ -288,11 +272,7 @@ fn every_point_is_died_at() {
     // tests/backup takes the points of an import from the same list, and dies at those of a rewrite.
     let all = POINTS.iter().map(|(point, _)| *point);
     let all: Vec<&str> = all
-        .filter(|point| {
-            !["import", "exchange", "adopt", "defrag"]
-                .iter()
-                .any(|kind| point.starts_with(kind))
-        })
+        .filter(|point| !["import", "exchange", "adopt", "defrag"].iter().any(|kind| point.starts_with(kind)))
         .collect();
     assert_eq!(died, all);
 }
@@ -308,10 +288,7 @@ async fn fail_points_speak_the_language_of_gofail() {
 
     assert_eq!(ask(address, "GET", "walBeforeSync", "").await.0, 404, "not armed");
     assert_eq!(ask(address, "PUT", "walBeforeSync", "sleep(1)").await.0, 204);
-    assert_eq!(
-        ask(address, "GET", "walBeforeSync", "").await,
-        (200, "sleep(1)\n".to_owned())
-    );
+    assert_eq!(ask(address, "GET", "walBeforeSync", "").await, (200, "sleep(1)\n".to_owned()));
     cluster.client(0).put("k", "v").await;
     eventually("the point to be met", || async {
         let (_, count) = ask(address, "GET", "walBeforeSync/count", "").await;

@@ -13,11 +13,7 @@ async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
     let mut cluster = Members::start(&kelson(), &[]).await;
     let leader = cluster.leader(0).await;
     let [survivor, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
-    let before = cluster
-        .status(survivor)
-        .await
-        .and_then(|status| status.header)
-        .expect("a header");
+    let before = cluster.status(survivor).await.and_then(|status| status.header).expect("a header");
 
     // With the third member down, every acknowledged write is in the survivor's log. It is killed first, so
     // that it has not learned of the last commits.
@@ -41,10 +37,7 @@ async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
         let list = client.member_list().await;
         assert_eq!(ids(&list.members), [before.member_id]);
         assert_eq!(list.header.expect("header").cluster_id, before.cluster_id);
-        assert_eq!(
-            cluster.log(survivor).matches("forcing restart member").count(),
-            starts
-        );
+        assert_eq!(cluster.log(survivor).matches("forcing restart member").count(), starts);
         cluster.kill(survivor);
     }
     assert_eq!(states[0], states[1]);

@@ -86,10 +86,7 @@ async fn a_slow_leader_gives_way_only_to_a_faster_quorum() {
         assert_eq!(term(&cluster, old).await, before);
         arm(&cluster, repaired, "walBeforeSync", "off").await;
     }
-    assert_ne!(
-        successor(&cluster, fast, old, "the leader's disk was slow").await,
-        old
-    );
+    assert_ne!(successor(&cluster, fast, old, "the leader's disk was slow").await, old);
 }
 
 #[cfg(target_os = "linux")]
@@ -119,13 +116,7 @@ async fn writes_behind_a_long_apply_are_logged_once() {
     let leader = cluster.leader(0).await;
     // Only the leader is late, so the follower has applied its whole log and takes the puts for lost. A range
     // makes the entry a long one, which is applied off the consensus thread.
-    arm(
-        &cluster,
-        leader,
-        "beforeApplyOneEntryNormal",
-        "1*sleep(4000)->off",
-    )
-    .await;
+    arm(&cluster, leader, "beforeApplyOneEntryNormal", "1*sleep(4000)->off").await;
     let client = cluster.client((leader + 1) % MEMBERS);
     let delete = kelson_launcher::client::delete_between("a", "b");
     client.delete_request(delete).await.expect("a quorum has it");
@@ -140,22 +131,10 @@ async fn writes_behind_a_long_apply_are_logged_once() {
     cluster.assert_equal_hashes(client.put("last", "").await).await;
 
     let segments = std::fs::read_dir(cluster.data(leader).join("member/wal")).expect("the WAL exists");
-    let copies = |bytes: Vec<u8>| {
-        bytes
-            .windows(MARKER.len())
-            .filter(|at| *at == MARKER.as_bytes())
-            .count()
-    };
-    let copies: usize = segments
-        .flatten()
-        .flat_map(|file| std::fs::read(file.path()))
-        .map(copies)
-        .sum();
+    let copies = |bytes: Vec<u8>| bytes.windows(MARKER.len()).filter(|at| *at == MARKER.as_bytes()).count();
+    let copies: usize = segments.flatten().flat_map(|file| std::fs::read(file.path())).map(copies).sum();
     // A sector's header may split a marker.
-    assert!(
-        (PUTS / 2..=PUTS).contains(&copies),
-        "{copies} copies of {PUTS} puts"
-    );
+    assert!((PUTS / 2..=PUTS).contains(&copies), "{copies} copies of {PUTS} puts");
 }
 
 #[tokio::test]
@@ -171,9 +150,7 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     write_past(&mut cluster, away, "k/away").await;
     cluster.spawn_armed(away, "raftBeforeApplySnap=sleep(25000)");
     eventually("the snapshot", || async {
-        tokio::net::TcpStream::connect(cluster.fail_points(away))
-            .await
-            .ok()?;
+        tokio::net::TcpStream::connect(cluster.fail_points(away)).await.ok()?;
         let hits = ask(cluster.fail_points(away), "GET", "raftBeforeApplySnap/count", "").await;
         (hits.1.trim() == "1").then_some(())
     })
@@ -185,10 +162,7 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     for _ in 0..MEBIBYTES {
         let mut request = put("k/large", &value);
         request.lease = 1;
-        client
-            .put_request(request)
-            .await
-            .expect_err("there is no such lease");
+        client.put_request(request).await.expect_err("there is no such lease");
     }
     let revision = client.put("k/last", "").await;
     let space = DiskSpace::of(&RealDisk::new(), cluster.data(leader)).expect("the disk tells");
@@ -203,10 +177,7 @@ async fn the_log_outgrows_its_limit_for_a_snapshot_while_the_disk_has_room() {
     assert!(!(has_room && has_purged), "{space:?}");
     // The installation has outlasted several request timeouts.
     let log = cluster.log(away);
-    assert!(
-        log.contains("still catching up") && !log.contains("no leader until"),
-        "{log}"
-    );
+    assert!(log.contains("still catching up") && !log.contains("no leader until"), "{log}");
     let snapshots = cluster.log(away).matches(INSTALLED).count();
     assert_eq!(snapshots, 1 + usize::from(has_purged), "{space:?}");
 }
@@ -227,8 +198,7 @@ async fn a_leader_whose_successor_hangs_leads_again() {
     cluster.networks().block_dialing(apart, old);
     eventually("a failed transfer", || async {
         let log = cluster.log(old);
-        log.contains("stepped down since a peer has a later term")
-            .then_some(())
+        log.contains("stepped down since a peer has a later term").then_some(())
     })
     .await;
     serves(&cluster, old).await;

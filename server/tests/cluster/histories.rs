@@ -52,10 +52,7 @@ async fn take_copies(cluster: &mut Members, members: &[usize]) {
         copy(cluster.data(member), &copy_of(cluster, member));
         cluster.spawn(member);
         cluster.wait_until_healthy().await;
-        cluster
-            .client(member)
-            .put("k", &format!("after copy {member}"))
-            .await;
+        cluster.client(member).put("k", &format!("after copy {member}")).await;
     }
 }
 
@@ -74,13 +71,8 @@ async fn value(cluster: &Members, member: usize) -> bytes::Bytes {
 /// Returns the number of history ids in the log of a stopped member.
 fn ids_logged(cluster: &Members, member: usize) -> usize {
     let entries = lines("wal-dump", cluster.data(member), &["--all".to_owned()]);
-    let commands = entries
-        .iter()
-        .filter_map(|entry| entry["commands"].as_array())
-        .flatten();
-    commands
-        .filter(|command: &&Value| command["kind"] == "history_id_set")
-        .count()
+    let commands = entries.iter().filter_map(|entry| entry["commands"].as_array()).flatten();
+    commands.filter(|command: &&Value| command["kind"] == "history_id_set").count()
 }
 
 /// Starts a cluster that grows from member 0 to two, so that its id is the one that member 0 derives alone.
@@ -91,11 +83,7 @@ async fn grown() -> Members {
     cluster.wait_for_metric(0, LEVEL, 4).await;
     Member::bootstrap(&mut cluster.members[..2]);
     Member::bootstrap(&mut cluster.members[..1]);
-    cluster
-        .client(0)
-        .add_voter(&[&cluster[1].peer_url])
-        .await
-        .expect("the addition");
+    cluster.client(0).add_voter(&[&cluster[1].peer_url]).await.expect("the addition");
     cluster.set_flag(1, "initial-cluster-state", "existing");
     cluster.spawn(1);
     cluster[1].ready().await;
@@ -107,14 +95,8 @@ async fn grown() -> Members {
 async fn a_forgotten_member_spares_a_cluster_that_was_restored_alone() {
     let mut cluster = grown().await;
     let mut save = command_in(&kelson(), &cluster[0].scratch);
-    outcome(save.args([
-        "snapshot",
-        "save",
-        "backup.db",
-        "--endpoints",
-        cluster.endpoint(0),
-    ]))
-    .expect("a snapshot");
+    outcome(save.args(["snapshot", "save", "backup.db", "--endpoints", cluster.endpoint(0)]))
+        .expect("a snapshot");
     stop(&mut cluster, [1]).await;
     cluster.kill(0);
     cluster[0].wipe();
@@ -129,11 +111,7 @@ async fn a_forgotten_member_spares_a_cluster_that_was_restored_alone() {
         cluster.client(0).put("k", round).await;
         cluster.kill(0);
     }
-    assert!(
-        cluster.log(0).contains("is of another history"),
-        "{}",
-        cluster.log(0)
-    );
+    assert!(cluster.log(0).contains("is of another history"), "{}", cluster.log(0));
 }
 
 #[tokio::test]
@@ -149,11 +127,7 @@ async fn a_cluster_that_was_bootstrapped_empty_stops_when_a_member_of_the_older_
 
     cluster.spawn(0);
     cluster.spawn(1);
-    assert!(
-        last_words(&mut cluster, 0)
-            .await
-            .contains("was bootstrapped empty")
-    );
+    assert!(last_words(&mut cluster, 0).await.contains("was bootstrapped empty"));
     assert_eq!(cluster[1].exit_status(), None);
 }
 
@@ -177,11 +151,7 @@ async fn copies_of_different_moments_wait_and_resume_once_for_each_token() {
             cluster.spawn(member);
         }
         cluster.wait_until_healthy().await;
-        let expected = if round == "resumed" {
-            "after copy 1"
-        } else {
-            "resumed"
-        };
+        let expected = if round == "resumed" { "after copy 1" } else { "resumed" };
         assert_eq!(value(&cluster, 0).await, expected);
         cluster.client(0).put("k", round).await;
     }
@@ -251,10 +221,7 @@ async fn self_heal_sets_an_old_copy_aside_once_a_quorum_runs() {
             std::fs::create_dir(cluster.data(0).join("member.outdated")).expect("own data");
         }
         cluster.spawn(0);
-        eventually("the wait", async || {
-            cluster.log(0).matches(LOOKS_RESTORED).count() > waits
-        })
-        .await;
+        eventually("the wait", async || cluster.log(0).matches(LOOKS_RESTORED).count() > waits).await;
         assert!(!cluster.data(0).join(kept).exists());
         cluster.spawn(2);
         eventually("the old copy to be set aside", async || {
@@ -364,10 +331,6 @@ async fn an_old_copy_is_not_set_aside_for_a_cluster_that_was_bootstrapped_empty(
         cluster[member].wipe();
         cluster.spawn(member);
     }
-    assert!(
-        last_words(&mut cluster, 0)
-            .await
-            .contains("is older than that run")
-    );
+    assert!(last_words(&mut cluster, 0).await.contains("is older than that run"));
     assert!(cluster.data(0).join("member/snap/db").exists());
 }

@@ -64,10 +64,7 @@ async fn rounds_of(name: &str, binary: &Path, victim: Victim) {
         "{name}: {victim:?} killed {rounds} times: {} acknowledged unique puts, 0 lost; {} of unknown outcome had happened",
         found.0, found.1
     );
-    println!(
-        "{name}: {victim:?} killed: longest time without an OK write: {}",
-        distribution(gaps)
-    );
+    println!("{name}: {victim:?} killed: longest time without an OK write: {}", distribution(gaps));
     println!("{name}: {victim:?} killed: errors: {}", errors(&writers));
 }
 

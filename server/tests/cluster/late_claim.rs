@@ -58,16 +58,8 @@ impl Gate {
 }
 
 async fn campaign(client: &Client, lease: i64, value: &str) {
-    let request = CampaignRequest {
-        name: bytes("name"),
-        lease,
-        value: bytes(value),
-    };
-    client
-        .election()
-        .campaign(request)
-        .await
-        .expect("nobody else runs");
+    let request = CampaignRequest { name: bytes("name"), lease, value: bytes(value) };
+    client.election().campaign(request).await.expect("nobody else runs");
 }
 
 #[tokio::test]
@@ -78,14 +70,8 @@ async fn a_late_claim_leaves_a_later_calls_value() {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let gate = Arc::new(Gate::default());
     let mut proxy = JoinSet::new();
-    proxy.spawn(
-        gate.clone()
-            .serve(listener, cluster[0].peer_url.replace("http://", "")),
-    );
-    leader
-        .update_member(leader.member_id().await, &[&url])
-        .await
-        .unwrap();
+    proxy.spawn(gate.clone().serve(listener, cluster[0].peer_url.replace("http://", "")));
+    leader.update_member(leader.member_id().await, &[&url]).await.unwrap();
     let index = cluster.reserve(&["--compression=false"]);
     start_replica(&mut cluster, index).await;
     let replica = cluster.client(index);
@@ -100,8 +86,5 @@ async fn a_late_claim_leaves_a_later_calls_value() {
     campaign(&leader, lease, "last").await;
     gate.opened.notify_one();
     replica.put("after", "the claim").await;
-    assert_eq!(
-        leader.get(&format!("name/{lease:x}")).await.unwrap().value,
-        "last"
-    );
+    assert_eq!(leader.get(&format!("name/{lease:x}")).await.unwrap().value, "last");
 }

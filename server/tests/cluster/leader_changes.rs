@@ -53,10 +53,7 @@ async fn move_leaders(name: &str, binary: &Path) -> Summary {
         summary.succeeded,
         summary.unexcused
     );
-    println!(
-        "{name}: leader moved: longest time without an OK write: {}",
-        distribution(gaps)
-    );
+    println!("{name}: leader moved: longest time without an OK write: {}", distribution(gaps));
     println!("{name}: leader moved: errors: {}", errors(&summary.writers));
     assert!(moves > 0, "the leader never moved");
     summary
@@ -66,10 +63,9 @@ async fn move_leaders(name: &str, binary: &Path) -> Summary {
 async fn move_leader(cluster: &Members) -> Result<(), String> {
     let leader = cluster.leader(0).await;
     let heir = (leader + 1) % MEMBERS;
-    let target_id = eventually("the id of a member", || async {
-        Some(cluster.status(heir).await?.header?.member_id)
-    })
-    .await;
+    let target_id =
+        eventually("the id of a member", || async { Some(cluster.status(heir).await?.header?.member_id) })
+            .await;
     let request = MoveLeaderRequest { target_id };
     let reply = cluster.client(leader).maintenance().move_leader(request).await;
     reply.map_err(|status| status.message().to_owned())?;
@@ -133,14 +129,8 @@ async fn kill_leaders(name: &str, binary: &Path) -> Summary {
         "{name}: leader killed {kills} times under {WRITERS} pinned writers: {} writes OK, {} failed at living members, {} at killed ones",
         summary.succeeded, summary.unexcused, summary.excused
     );
-    println!(
-        "{name}: leader killed, pinned: longest time without an OK write: {}",
-        distribution(gaps)
-    );
-    println!(
-        "{name}: leader killed, pinned: errors: {}",
-        errors(&summary.writers)
-    );
+    println!("{name}: leader killed, pinned: longest time without an OK write: {}", distribution(gaps));
+    println!("{name}: leader killed, pinned: errors: {}", errors(&summary.writers));
     summary
 }
 

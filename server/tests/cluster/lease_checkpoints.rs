@@ -18,9 +18,7 @@ const AGED: i64 = TTL - 4;
 async fn with_idle_lease(flags: &[&str]) -> (Members, i64) {
     let flags = [&["--lease-checkpoint-interval=1s"], flags].concat();
     let cluster = Members::start_light(&kelson(), &flags).await;
-    cluster
-        .wait_for_metric(0, "kelson_cluster_feature_level", 4)
-        .await;
+    cluster.wait_for_metric(0, "kelson_cluster_feature_level", 4).await;
     let lease = cluster.client(0).grant(TTL).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     (cluster, lease)
@@ -28,9 +26,7 @@ async fn with_idle_lease(flags: &[&str]) -> (Members, i64) {
 
 async fn left(cluster: &Members, member: usize, lease: i64) -> i64 {
     let client = cluster.client(member);
-    eventually("the TTL", || async { client.time_to_live(lease).await.ok() })
-        .await
-        .ttl
+    eventually("the TTL", || async { client.time_to_live(lease).await.ok() }).await.ttl
 }
 
 /// Kills the leader, and returns another member.
@@ -43,10 +39,7 @@ async fn fail_over(cluster: &mut Members) -> usize {
 fn logged_checkpoints(cluster: &Members, member: usize) -> usize {
     let entries = lines("wal-dump", cluster.data(member), &["--all".to_owned()]);
     let commands = entries.iter().filter_map(|entry| entry["commands"].as_array());
-    commands
-        .flatten()
-        .filter(|command| command["kind"] == "lease_checkpoint")
-        .count()
+    commands.flatten().filter(|command| command["kind"] == "lease_checkpoint").count()
 }
 
 #[tokio::test]
@@ -73,18 +66,12 @@ async fn a_renewal_clears_the_checkpoint_without_waiting_for_apply() {
     let leader = cluster.leader(0).await;
     let sent = tokio::time::Instant::now();
     assert_eq!(renew(&cluster, (leader + 1) % MEMBERS, lease, None).await, TTL);
-    assert!(
-        tokio::time::Instant::now() < until,
-        "the keepalive waited for apply"
-    );
+    assert!(tokio::time::Instant::now() < until, "the keepalive waited for apply");
     (0..MEMBERS).for_each(|member| cluster.kill(member));
     (0..MEMBERS).for_each(|member| cluster.spawn(member));
     cluster.wait_until_healthy().await;
     let left = left(&cluster, 0, lease).await;
-    assert!(
-        left + 1 + sent.elapsed().as_secs().cast_signed() >= TTL - 1,
-        "{left}"
-    );
+    assert!(left + 1 + sent.elapsed().as_secs().cast_signed() >= TTL - 1, "{left}");
 }
 
 #[tokio::test]

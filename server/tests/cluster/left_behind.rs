@@ -50,10 +50,7 @@ async fn a_member_left_behind_comes_back_through_a_snapshot() {
     write_past(&mut cluster, away, "k/away").await;
 
     let last = come_back(&mut cluster, away).await;
-    println!(
-        "left behind: {} entries behind: back through a snapshot, hashes equal at {last}",
-        last - first
-    );
+    println!("left behind: {} entries behind: back through a snapshot, hashes equal at {last}", last - first);
     let seen = watch(&cluster, away, first, last).await;
     assert_eq!(seen, Seen::Revisions((first..=last).collect()));
     println!(
@@ -114,10 +111,7 @@ async fn catch_up_under_steady_writes(starts_slowly: bool) {
 /// Pauses a starting member from the moment at which it listens, so that the leader's handshakes wait for it.
 async fn pause_until_a_purge(cluster: &Members, away: usize) {
     let address = cluster[away].peer_url.trim_start_matches("http://");
-    eventually("the peer listener", || async {
-        std::net::TcpStream::connect(address).ok()
-    })
-    .await;
+    eventually("the peer listener", || async { std::net::TcpStream::connect(address).ok() }).await;
     cluster[away].signal(libc::SIGSTOP);
     let leader = cluster.leader((away + 1) % MEMBERS).await;
     let (client, before) = (cluster.client(leader), purges(&cluster.log(leader), 0));
@@ -133,11 +127,7 @@ async fn pause_until_a_purge(cluster: &Members, away: usize) {
 
 /// Kills the member and writes until the leader's log does not reach back to where it stood.
 pub async fn write_past(cluster: &mut Members, away: usize, prefix: &str) {
-    let stood = cluster
-        .status(away)
-        .await
-        .expect("a member in good health answers")
-        .raft_index;
+    let stood = cluster.status(away).await.expect("a member in good health answers").raft_index;
     cluster.kill(away);
     let leader = cluster.leader_after((away + 1) % MEMBERS, away).await;
     let client = cluster.client(leader);
@@ -163,10 +153,7 @@ pub fn purges(log: &str, index: u64) -> usize {
 async fn write(client: &kelson_launcher::Client, prefix: &str) {
     for n in 0..WRITES_AWAY {
         let request = put(&format!("{prefix}/{n:05}"), "v");
-        client
-            .put_request(request)
-            .await
-            .expect("two of three are a majority");
+        client.put_request(request).await.expect("two of three are a majority");
     }
 }
 
@@ -176,10 +163,7 @@ async fn come_back(cluster: &mut Members, away: usize) -> i64 {
     let before = installed(cluster);
     cluster.spawn(away);
     cluster.wait_until_healthy().await;
-    eventually("a snapshot to be installed", || async {
-        (installed(cluster) > before).then_some(())
-    })
-    .await;
+    eventually("a snapshot to be installed", || async { (installed(cluster) > before).then_some(()) }).await;
     let revision = cluster.client(away).revision().await;
     cluster.assert_equal_hashes(revision).await;
     revision
@@ -188,10 +172,7 @@ async fn come_back(cluster: &mut Members, away: usize) -> i64 {
 /// Watches `k/` on one member from a revision on, up to `last` or a cancel.
 async fn watch(cluster: &Members, member: usize, from: i64, last: i64) -> Seen {
     let mut watching = cluster.client(member).watch();
-    let request = pb::WatchCreateRequest {
-        start_revision: from,
-        ..on_range("k/", "k0")
-    };
+    let request = pb::WatchCreateRequest { start_revision: from, ..on_range("k/", "k0") };
     let reply = watching.create(request).await;
     assert!(reply.created, "{reply:?}");
     let mut revisions = Vec::new();
@@ -202,10 +183,7 @@ async fn watch(cluster: &Members, member: usize, from: i64, last: i64) -> Seen {
             return Seen::CompactedAt(reply.compact_revision);
         }
         let seen = events(&reply);
-        revisions.extend(
-            seen.iter()
-                .map(|event| event.kv.as_ref().expect("a pair").mod_revision),
-        );
+        revisions.extend(seen.iter().map(|event| event.kv.as_ref().expect("a pair").mod_revision));
     }
     Seen::Revisions(revisions)
 }

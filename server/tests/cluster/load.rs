@@ -54,19 +54,13 @@ impl Shared {
 
     fn fault(&self, member: usize) -> (bool, u64) {
         let fault = &self.faults[member];
-        (
-            fault.now.load(Ordering::SeqCst),
-            fault.times.load(Ordering::SeqCst),
-        )
+        (fault.now.load(Ordering::SeqCst), fault.times.load(Ordering::SeqCst))
     }
 
     /// Waits for `count` more writes.
     pub async fn progress(&self, count: u64) {
         let from = self.pulse.beats();
-        eventually("writes to go on", || async {
-            (self.pulse.beats() >= from + count).then_some(())
-        })
-        .await;
+        eventually("writes to go on", || async { (self.pulse.beats() >= from + count).then_some(()) }).await;
     }
 }
 
@@ -141,11 +135,7 @@ async fn work(
             continue;
         }
         let undisturbed = !before.0 && shared.fault(member) == before;
-        let errors = if undisturbed {
-            &shared.unexcused
-        } else {
-            &shared.excused
-        };
+        let errors = if undisturbed { &shared.unexcused } else { &shared.excused };
         errors.fetch_add(1, Ordering::SeqCst);
         if route == Route::Roaming {
             member = (member + 1) % clients.len();
@@ -163,9 +153,6 @@ pub fn errors(writers: &[Writer]) -> String {
     }
     let mut sorted: Vec<_> = sum.into_iter().collect();
     sorted.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    let lines: Vec<String> = sorted
-        .iter()
-        .map(|(text, count)| format!("{count} x {text}"))
-        .collect();
+    let lines: Vec<String> = sorted.iter().map(|(text, count)| format!("{count} x {text}")).collect();
     lines.join("; ")
 }

@@ -26,31 +26,15 @@ async fn term(cluster: &Members) -> u64 {
 
 /// Waits until all members are stalled at `point`, and checks that they keep serving `expected` for `k/0`.
 async fn assert_responsive_at(cluster: &Members, point: &str, expected: usize) {
-    let hits = async |member| {
-        ask(cluster.fail_points(member), "GET", &format!("{point}/count"), "")
-            .await
-            .1
-    };
+    let hits = async |member| ask(cluster.fail_points(member), "GET", &format!("{point}/count"), "").await.1;
     for member in 0..MEMBERS {
-        eventually(point, || async {
-            (hits(member).await.trim() != "0").then_some(())
-        })
-        .await;
+        eventually(point, || async { (hits(member).await.trim() != "0").then_some(()) }).await;
     }
     tokio::time::sleep(WATCHED).await;
     for (member, endpoint) in cluster.endpoints().iter().enumerate() {
-        let request = pb::RangeRequest {
-            serializable: true,
-            ..single("k/0")
-        };
+        let request = pb::RangeRequest { serializable: true, ..single("k/0") };
         assert_eq!(
-            cluster
-                .client(member)
-                .range(request)
-                .await
-                .expect("the read is served")
-                .kvs
-                .len(),
+            cluster.client(member).range(request).await.expect("the read is served").kvs.len(),
             expected
         );
         assert_eq!(ask(endpoint, "GET", "livez", "").await.0, 200);
@@ -73,12 +57,8 @@ async fn a_long_apply_stops_neither_heartbeats_nor_reads() {
     cluster.assert_equal_hashes(revision).await;
     // Nothing else may be on its way to the fail point.
     for member in 0..MEMBERS {
-        let has_all_features = || async {
-            cluster
-                .log(member)
-                .contains("updated the cluster's feature level")
-                .then_some(())
-        };
+        let has_all_features =
+            || async { cluster.log(member).contains("updated the cluster's feature level").then_some(()) };
         eventually("the feature level", has_all_features).await;
     }
     let before = term(&cluster).await;
@@ -86,15 +66,7 @@ async fn a_long_apply_stops_neither_heartbeats_nor_reads() {
     // It may time out, and is applied in any case.
     let delete = client.delete_request(delete_between("k/", "k0"));
     let (_, ()) = tokio::join!(delete, assert_responsive_at(&cluster, POINT, 1));
-    let is_deleted = || async {
-        client
-            .range(single("k/0"))
-            .await
-            .ok()?
-            .kvs
-            .is_empty()
-            .then_some(())
-    };
+    let is_deleted = || async { client.range(single("k/0")).await.ok()?.kvs.is_empty().then_some(()) };
     eventually("the delete", is_deleted).await;
     assert_eq!(term(&cluster).await, before);
 }

@@ -159,10 +159,7 @@ async fn snapshot_and_write(cluster: &Members, member: usize) {
     copy(cluster.data(member), &beside(cluster, member, "old"));
     cluster[member].signal(libc::SIGCONT);
     for n in 0..20 {
-        cluster
-            .client(member)
-            .put(&format!("k{n}"), "after the copy")
-            .await;
+        cluster.client(member).put(&format!("k{n}"), "after the copy").await;
     }
 }
 
@@ -228,9 +225,7 @@ async fn a_copy_that_is_started_elsewhere_is_refused_and_the_original_keeps_runn
     cluster[original].signal(libc::SIGCONT);
     cluster.spawn(clone);
     for peer in [leader, other] {
-        cluster[peer]
-            .logs("runs on a copy of a remote peer's data directory")
-            .await;
+        cluster[peer].logs("runs on a copy of a remote peer's data directory").await;
     }
     cluster[clone].logs("already runs elsewhere").await;
 

@@ -41,10 +41,7 @@ fn instrument(member: &mut Member, index: usize) {
     member.environment = [
         // Each cluster has members with and without worker threads.
         ("ETCD_WORKER_THREADS", ["0", "2", "4"][index % 3].to_owned()),
-        (
-            "KELSON_REACHED",
-            std::env::var("KELSON_REACHED").unwrap_or_else(own_marks),
-        ),
+        ("KELSON_REACHED", std::env::var("KELSON_REACHED").unwrap_or_else(own_marks)),
         ("GOFAIL_HTTP", unused_url().replace("http://", "")),
         ("GOFAIL_FAILPOINTS", String::new()),
     ]
@@ -87,9 +84,7 @@ impl Members {
             member.client_url = format!("http://{}", networks.client(index));
             member.peer_url = format!("http://{}", networks.peer(index));
             member.namespace = Some(networks.namespace(index));
-            member
-                .environment
-                .insert("GOFAIL_HTTP", networks.fail_points(index));
+            member.environment.insert("GOFAIL_HTTP", networks.fail_points(index));
         }
         Member::bootstrap(&mut cluster.members);
         cluster.networks = Some(networks);
@@ -135,17 +130,12 @@ impl Members {
                 let reply = self.client(index).hash_kv(revision).await.ok()?;
                 hashes.push((index, reply.hash, reply.hash_revision, reply.compact_revision));
             }
-            hashes
-                .iter()
-                .all(|found| found.3 == hashes[0].3)
-                .then_some(hashes)
+            hashes.iter().all(|found| found.3 == hashes[0].3).then_some(hashes)
         })
         .await;
         let (_, hash, at, compacted) = hashes[0];
         assert!(
-            hashes
-                .iter()
-                .all(|found| (found.1, found.2, found.3) == (hash, at, compacted)),
+            hashes.iter().all(|found| (found.1, found.2, found.3) == (hash, at, compacted)),
             "members differ at revision {revision}: {hashes:?}"
         );
         hash

@@ -18,9 +18,7 @@ async fn every_member_is_replaced_under_load_and_no_request_fails_at_one_that_st
     let mut cluster = Members::start(&kelson(), &[LENIENT]).await;
     let successors = [(); MEMBERS].map(|()| cluster.reserve(&[LENIENT]));
     let load = Load::start(&cluster, fresh_writers(), 0, Route::Pinned);
-    successors
-        .iter()
-        .for_each(|member| load.shared.fault_begins(*member));
+    successors.iter().for_each(|member| load.shared.fault_begins(*member));
 
     // A follower is removed through the leader, a leader through a follower, and a leader through itself.
     let rounds = [(0, 1, 1), (1, 1, 2), (2, 2, 2)];
@@ -40,9 +38,7 @@ async fn every_member_is_replaced_under_load_and_no_request_fails_at_one_that_st
         cluster.assert_exits_as_removed(old, 0).await;
         if old == leader {
             let log = cluster.log(old);
-            let (as_member, _) = log
-                .split_once("data-dir used by this member")
-                .expect("it has logged that");
+            let (as_member, _) = log.split_once("data-dir used by this member").expect("it has logged that");
             assert!(
                 as_member.contains("leadership transfer starting"),
                 "the leader committed its own removal"
@@ -79,14 +75,8 @@ async fn one_member_stays_writable_until_the_second_has_caught_up() {
 
     cluster.spawn_armed(1, SLOW_APPLY);
     let report = cluster.wait_for_line(1, "catching up with the leader").await;
-    assert!(
-        report["leader-commit-index"].as_u64() > Some(BACKLOG as u64),
-        "{report}"
-    );
-    assert!(
-        report["percent"].as_u64().is_some_and(|percent| percent < 100),
-        "{report}"
-    );
+    assert!(report["leader-commit-index"].as_u64() > Some(BACKLOG as u64), "{report}");
+    assert!(report["percent"].as_u64().is_some_and(|percent| percent < 100), "{report}");
     assert!(report["received-bytes"].as_u64() > Some(0), "{report}");
     assert!(report["time-left"].is_string(), "{report}");
     cluster.kill(1);
@@ -115,21 +105,12 @@ async fn a_joiner_that_needs_a_snapshot_logs_its_size() {
 
     cluster.add(0, 1).await;
     cluster.start_voter(1).await;
-    let bytes = async |message, field| {
-        cluster.wait_for_line(1, message).await[field]
-            .as_u64()
-            .expect("a size")
-    };
+    let bytes =
+        async |message, field| cluster.wait_for_line(1, message).await[field].as_u64().expect("a size");
     let announced = bytes("receiving database snapshot", "total-bytes").await;
     let received = bytes("received database snapshot", "received-bytes").await;
-    assert!(
-        received > 1 << 20 && announced.abs_diff(received) < received / 10,
-        "{announced} {received}"
-    );
-    assert_eq!(
-        cluster.wait_for_line(1, "caught up with the leader").await["percent"],
-        100
-    );
+    assert!(received > 1 << 20 && announced.abs_diff(received) < received / 10, "{announced} {received}");
+    assert_eq!(cluster.wait_for_line(1, "caught up with the leader").await["percent"], 100);
     cluster.assert_equal_hashes(client.revision().await).await;
 }
 
@@ -147,12 +128,7 @@ async fn a_removed_member_exits_and_its_id_never_returns() {
     client.remove_member(removed[0]).await.expect("the removal");
     cluster.assert_exits_as_removed(running, 0).await;
     let line = cluster.wait_for_line(0, "removed member").await;
-    assert!(
-        removed
-            .iter()
-            .any(|id| line["removed-remote-peer-id"] == format!("{id:x}")),
-        "{line}"
-    );
+    assert!(removed.iter().any(|id| line["removed-remote-peer-id"] == format!("{id:x}")), "{line}");
 
     // The removed ids survive a restart of the only member that knows them.
     cluster.kill(0);
@@ -182,11 +158,7 @@ async fn a_removed_member_exits_and_its_id_never_returns() {
 async fn a_member_restarts_at_its_updated_peer_url() {
     let mut cluster = Members::start_light(&kelson(), &[]).await;
     let (id, url) = (cluster.client(2).member_id().await, unused_url());
-    cluster
-        .client(0)
-        .update_member(id, &[&url])
-        .await
-        .expect("the update");
+    cluster.client(0).update_member(id, &[&url]).await.expect("the update");
     cluster.kill(2);
     cluster.client(0).put("while", "it moves").await;
     cluster[2].peer_url = url.clone();
@@ -208,10 +180,7 @@ async fn a_member_that_restarts_before_it_has_moved_stays_reachable() {
     let id = cluster.add(0, 1).await;
     cluster.start_voter(1).await;
     let client = cluster.client(0);
-    client
-        .update_member(id, &[&unused_url()])
-        .await
-        .expect("the update");
+    client.update_member(id, &[&unused_url()]).await.expect("the update");
     cluster.kill(1);
     cluster.spawn(1);
     cluster.wait_until_voter(1).await;
@@ -228,10 +197,7 @@ async fn a_member_that_was_not_added_is_told_the_command() {
     cluster.spawn(1);
     assert_eq!(cluster.exit_code(1).await, Some(1));
     let (log, url) = (cluster.log(1), &cluster[1].peer_url);
-    assert!(
-        log.contains(&format!("run `kelson member add m1 --peer-urls={url}` first")),
-        "{log}"
-    );
+    assert!(log.contains(&format!("run `kelson member add m1 --peer-urls={url}` first")), "{log}");
     cluster.add(0, 1).await;
     cluster.start_voter(1).await;
 }
@@ -248,10 +214,7 @@ async fn the_commands_in_a_wiped_members_error_bring_it_back() {
         cluster.spawn(2);
         assert_eq!(cluster.exit_code(2).await, Some(1));
         let log = cluster.log(2);
-        assert!(
-            log.lines().last().is_some_and(|line| line.contains(&command)),
-            "{state}: {log}"
-        );
+        assert!(log.lines().last().is_some_and(|line| line.contains(&command)), "{state}: {log}");
     }
 
     cluster.client(0).remove_member(old).await.expect("the removal");

@@ -54,18 +54,10 @@ async fn assert_snapshot_has_the_key(member: &Member) {
     let scratch = tempfile::tempdir().expect("a scratch directory");
     let snapshot = scratch.path().join("snapshot.db");
     let mut save = command(kelson());
-    save.args([
-        "snapshot",
-        "save",
-        "--allow-stale",
-        "--endpoints",
-        member.endpoint(),
-    ]);
+    save.args(["snapshot", "save", "--allow-stale", "--endpoints", member.endpoint()]);
     outcome(save.arg(&snapshot)).expect("a snapshot");
     let mut restored = Member::new(scratch.path(), "restored", &[]);
-    restored
-        .restore(&kelson(), &snapshot.display().to_string())
-        .expect("a restore");
+    restored.restore(&kelson(), &snapshot.display().to_string()).expect("a restore");
     restored.start(&kelson(), &[]);
     restored.ready().await;
     assert!(restored.client().get("k").await.is_some());
@@ -80,10 +72,7 @@ async fn a_member_whose_directory_is_deleted_refuses_writes_and_serves_a_snapsho
         let client = member.client();
         for _ in 0..20 {
             let large = client.put_request(put_leased("large", noise(), 0));
-            if !matches!(
-                tokio::time::timeout(Duration::from_secs(1), large).await,
-                Ok(Ok(_))
-            ) {
+            if !matches!(tokio::time::timeout(Duration::from_secs(1), large).await, Ok(Ok(_))) {
                 break;
             }
         }
@@ -109,17 +98,11 @@ async fn a_member_whose_database_is_replaced_by_a_copy_refuses_writes_and_serves
 async fn a_member_resumes_when_its_database_is_moved_back() {
     let scratch = tempfile::tempdir().unwrap();
     let member = started(scratch.path()).await;
-    let (database, moved) = (
-        member.data_dir.join("member/snap/db"),
-        scratch.path().join("moved"),
-    );
+    let (database, moved) = (member.data_dir.join("member/snap/db"), scratch.path().join("moved"));
     fs::rename(&database, &moved).unwrap();
     assert_refuses_writes(&member).await;
     fs::rename(&moved, &database).unwrap();
-    eventually("a write", async || {
-        member.client().put_request(put("k", "w")).await.is_ok()
-    })
-    .await;
+    eventually("a write", async || member.client().put_request(put("k", "w")).await.is_ok()).await;
 }
 
 /// Returns the segments of the WAL of `member`, oldest first.
@@ -143,10 +126,7 @@ async fn stopped_with_old_segments(scratch: &Path) -> Member {
         // Under load a put may time out, and the next one fills the segment.
         drop(client.put_request(put_leased("large", value.clone(), 0)).await);
     }
-    eventually("a write", async || {
-        client.put_request(put("k", "v")).await.is_ok()
-    })
-    .await;
+    eventually("a write", async || client.put_request(put("k", "v")).await.is_ok()).await;
     assert!(member.stop().await.success());
     member
 }
@@ -199,10 +179,7 @@ async fn a_killed_member_misses_a_newest_segment_that_no_checkpoint_has_reached(
     while segments(&member).len() < 2 {
         drop(client.put_request(put_leased("large", value.clone(), 0)).await);
     }
-    eventually("a write", async || {
-        client.put_request(put("k", "w")).await.is_ok()
-    })
-    .await;
+    eventually("a write", async || client.put_request(put("k", "w")).await.is_ok()).await;
     member.kill();
 
     let (newest, aside) = (segments(&member).pop().unwrap(), scratch.path().join("aside"));
@@ -221,11 +198,7 @@ async fn a_member_takes_its_own_rewrites_for_no_loss() {
     let client = member.client();
     let rewriting = async {
         loop {
-            client
-                .maintenance()
-                .defragment(pb::DefragmentRequest {})
-                .await
-                .unwrap();
+            client.maintenance().defragment(pb::DefragmentRequest {}).await.unwrap();
             client.put("k", "v").await;
         }
     };
@@ -269,15 +242,9 @@ async fn a_follower_whose_directory_is_moved_is_unable_to_serve_and_outlasts_the
     let mut cluster = Members::start_light(&kelson(), &[]).await;
     let leader = cluster.leader(0).await;
     let (harmed, restarted) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
-    let (directory, moved) = (
-        cluster.data(harmed).join("member"),
-        cluster.data(harmed).join("moved"),
-    );
+    let (directory, moved) = (cluster.data(harmed).join("member"), cluster.data(harmed).join("moved"));
     fs::rename(&directory, &moved).unwrap();
-    eventually("the inability", async || {
-        cluster.log(harmed).contains("a file of its data is missing")
-    })
-    .await;
+    eventually("the inability", async || cluster.log(harmed).contains("a file of its data is missing")).await;
 
     cluster.kill(restarted);
     cluster.spawn(restarted);

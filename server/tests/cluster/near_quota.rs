@@ -51,48 +51,30 @@ async fn fill(client: &Client, key: impl Fn(usize) -> String) {
 }
 
 async fn wait_until_writable(client: &Client) {
-    eventually("a write", async || {
-        client.put_request(put("small", "")).await.is_ok()
-    })
-    .await;
+    eventually("a write", async || client.put_request(put("small", "")).await.is_ok()).await;
 }
 
 /// `cargo xtask long` runs this for ten times the quota, with 1% of 256 MiB each second.
 #[tokio::test]
 async fn a_steady_writer_is_never_refused_and_recent_history_stays() {
     let is_long = std::env::var_os("KELSON_QUOTA_LONG").is_some();
-    let (quota_bytes, puts, pause_ms) = if is_long {
-        (256 << 20, 2000, 500)
-    } else {
-        (QUOTA_BYTES, 240, 150)
-    };
-    let cluster = Members::start_light(
-        &kelson(),
-        &[&format!("--quota-backend-bytes={quota_bytes}"), FLAGS[1]],
-    )
-    .await;
+    let (quota_bytes, puts, pause_ms) =
+        if is_long { (256 << 20, 2000, 500) } else { (QUOTA_BYTES, 240, 150) };
+    let cluster =
+        Members::start_light(&kelson(), &[&format!("--quota-backend-bytes={quota_bytes}"), FLAGS[1]]).await;
     let (client, value) = (cluster.client(1), "v".repeat(quota_bytes / 200));
     let mut watching = cluster.client(2).watch();
     watching.created(on_key("k")).await;
     let mut recent = VecDeque::new();
     for _ in 0..puts {
         recent.push_back((Instant::now(), client.put("k", &value).await));
-        assert_eq!(
-            watching.next().await.header.unwrap().revision,
-            recent.back().unwrap().1
-        );
-        while recent
-            .front()
-            .is_some_and(|(at, _)| at.elapsed() > Duration::from_secs(5))
-        {
+        assert_eq!(watching.next().await.header.unwrap().revision, recent.back().unwrap().1);
+        while recent.front().is_some_and(|(at, _)| at.elapsed() > Duration::from_secs(5)) {
             recent.pop_front();
         }
         if let Some(&(_, revision)) = recent.front() {
             client
-                .range(pb::RangeRequest {
-                    revision,
-                    ..single("k")
-                })
+                .range(pb::RangeRequest { revision, ..single("k") })
                 .await
                 .expect("the last seconds are kept");
         }
@@ -126,21 +108,12 @@ async fn an_alarm_from_before_the_flag_clears_although_the_leader_dies_between_t
 async fn live_keys_keep_their_history_and_the_alarm_clears_once_enough_are_deleted() {
     let cluster = Members::start_light(&kelson(), &FLAGS).await;
     let client = cluster.client(0);
-    fill(&client, |number| {
-        if number < 92 {
-            format!("live/{number:02}")
-        } else {
-            "live/00".to_owned()
-        }
-    })
-    .await;
+    fill(&client, |number| if number < 92 { format!("live/{number:02}") } else { "live/00".to_owned() })
+        .await;
     sleep(HISTORY_IS_OLD).await;
     assert_eq!(compactions(&cluster).await, 0);
     assert!(client.put_request(put("small", "")).await.is_err());
-    client
-        .delete_request(delete_between("live/10", "live/15"))
-        .await
-        .unwrap();
+    client.delete_request(delete_between("live/10", "live/15")).await.unwrap();
     wait_until_writable(&client).await;
 }
 
@@ -172,21 +145,14 @@ async fn the_alarm_clears_although_the_last_write_has_left_a_quota_of_tombstones
     let cluster = Members::start_light(&kelson(), &["--quota-backend-bytes=200000", FLAGS[1]]).await;
     let client = cluster.client(0);
     for number in 0.. {
-        if client
-            .put_request(put(&format!("k/{number:02000}"), ""))
-            .await
-            .is_err()
-        {
+        if client.put_request(put(&format!("k/{number:02000}"), "")).await.is_err() {
             break;
         }
     }
     client.delete_request(delete_between("k/", "k0")).await.unwrap();
     wait_until_writable(&client).await;
     for number in 0..20 {
-        cluster
-            .client(number % MEMBERS)
-            .put(&format!("k/{number:02000}"), "")
-            .await;
+        cluster.client(number % MEMBERS).put(&format!("k/{number:02000}"), "").await;
     }
 }
 
@@ -202,9 +168,7 @@ async fn a_slow_list_causes_no_run_of_compactions_and_does_not_keep_the_cluster_
     // that ends within its message. A RangeStream holds up no compaction.
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.endpoints()[leader])).unwrap();
     let mut channel = endpoint.connect_lazy();
-    std::future::poll_fn(|context| channel.poll_ready(context))
-        .await
-        .unwrap();
+    std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
     let message = between("k/", "k0").encode_to_vec();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let frame = Bytes::from([&[0][..], &length, &message].concat());
@@ -222,9 +186,7 @@ async fn a_slow_list_causes_no_run_of_compactions_and_does_not_keep_the_cluster_
     }
 
     wait_until_writable(&client).await;
-    let compacted = cluster[leader]
-        .metric("etcd_debugging_mvcc_compact_revision")
-        .await;
+    let compacted = cluster[leader].metric("etcd_debugging_mvcc_compact_revision").await;
     // Compactions that did not wait for each other would have reached the newest revision by now.
     assert!(compacted + 4 < newest.cast_unsigned(), "{compacted} of {newest}");
     let response = unread.collect().await.unwrap();

@@ -56,17 +56,13 @@ impl Networks {
         self.switch.ip("link add br0 up type bridge")?;
         for (index, own) in self.members.iter().enumerate() {
             let path = own.path();
-            self.switch.ip(&format!(
-                "link add p{index} type veth peer name peer netns {path}"
-            ))?;
+            self.switch.ip(&format!("link add p{index} type veth peer name peer netns {path}"))?;
             self.switch.ip(&format!("link set p{index} master br0 up"))?;
             own.ip(&format!("address add {}/24 dev peer", peer_host(index)))?;
             own.ip("link set peer up")?;
             // At most 15 characters.
             let outer = format!("kt{}c{index}", self.id);
-            ip(&format!(
-                "link add {outer} type veth peer name client netns {path}"
-            ))?;
+            ip(&format!("link add {outer} type veth peer name client netns {path}"))?;
             ip(&format!("address add {}/30 dev {outer}", self.host(index, 1)))?;
             ip(&format!("link set {outer} up"))?;
             own.ip(&format!("address add {}/30 dev client", self.host(index, 2)))?;
@@ -99,27 +95,18 @@ impl Networks {
 
     /// The member's peers hear nothing of it, and it hears nothing of them.
     pub fn cut(&self, index: usize) {
-        self.switch
-            .ip(&format!("link set p{index} nomaster"))
-            .expect("the port exists");
+        self.switch.ip(&format!("link set p{index} nomaster")).expect("the port exists");
     }
 
     /// Connections that `from` dials to `to` go dead, and those in the other direction keep working.
     pub fn block_dialing(&self, from: usize, to: usize) {
-        let rule = format!(
-            "rule add to {} ipproto tcp dport {PEER_PORT} blackhole",
-            peer_host(to)
-        );
-        self.members[from]
-            .ip(&rule)
-            .expect("the kernel has routing rules");
+        let rule = format!("rule add to {} ipproto tcp dport {PEER_PORT} blackhole", peer_host(to));
+        self.members[from].ip(&rule).expect("the kernel has routing rules");
     }
 
     /// The member's peer link works again.
     pub fn heal(&self, index: usize) {
-        self.switch
-            .ip(&format!("link set p{index} master br0"))
-            .expect("the port exists");
+        self.switch.ip(&format!("link set p{index} master br0")).expect("the port exists");
     }
 }
 
@@ -139,7 +126,5 @@ fn peer_host(index: usize) -> String {
 /// Runs `ip` in the test's own namespace.
 fn ip(arguments: &str) -> io::Result<()> {
     let result = outcome(command("ip").args(arguments.split(' ')));
-    result
-        .map(drop)
-        .map_err(|error| io::Error::other(format!("ip {arguments}: {error}")))
+    result.map(drop).map_err(|error| io::Error::other(format!("ip {arguments}: {error}")))
 }

@@ -95,13 +95,10 @@ async fn killed() -> (Members, pb::HashKvResponse) {
 #[tokio::test]
 async fn dumps_and_hashes_of_killed_members_are_equal_and_change_nothing() {
     let (cluster, live) = killed().await;
-    let before: Vec<_> = (0..MEMBERS)
-        .map(|member| files(&cluster.data(member).join("member")))
-        .collect();
+    let before: Vec<_> = (0..MEMBERS).map(|member| files(&cluster.data(member).join("member"))).collect();
 
-    let dumps: Vec<_> = (0..MEMBERS)
-        .map(|member| by_index(lines("wal-dump", cluster.data(member), &[])))
-        .collect();
+    let dumps: Vec<_> =
+        (0..MEMBERS).map(|member| by_index(lines("wal-dump", cluster.data(member), &[]))).collect();
     let last = |dump: &BTreeMap<u64, Value>| *dump.keys().next_back().expect("entries");
     let common = dumps.iter().map(last).min().expect("three");
     let first = &dumps[0];
@@ -110,10 +107,7 @@ async fn dumps_and_hashes_of_killed_members_are_equal_and_change_nothing() {
         assert!(dump.range(..=common).eq(first.range(..=common)));
     }
     let commands = first.values().flat_map(|line| line["commands"].as_array());
-    let puts = commands
-        .flatten()
-        .filter(|command| command["kind"] == "put")
-        .count();
+    let puts = commands.flatten().filter(|command| command["kind"] == "put").count();
     assert_eq!(puts, WRITES);
     let tail = lines("wal-dump", cluster.data(1), &[format!("--from-index={common}")]);
     assert_eq!(tail[0], first[&common]);
@@ -121,36 +115,23 @@ async fn dumps_and_hashes_of_killed_members_are_equal_and_change_nothing() {
     // A follower may not have known that the newest entries were committed; compare at the lowest commit
     // index.
     let at = [format!("--to-index={common}")];
-    let hashes: Vec<_> = (0..MEMBERS)
-        .map(|member| lines("db-hash", cluster.data(member), &at).remove(0))
-        .collect();
+    let hashes: Vec<_> =
+        (0..MEMBERS).map(|member| lines("db-hash", cluster.data(member), &at).remove(0)).collect();
     for hash in &hashes {
         assert_eq!(hash["applied"]["index"], common);
-        for key in [
-            "revision",
-            "hash",
-            "compact_revision",
-            "rolling_hash",
-            "tables",
-            "leases",
-        ] {
+        for key in ["revision", "hash", "compact_revision", "rolling_hash", "tables", "leases"] {
             assert_eq!(hash[key], hashes[0][key], "{key}");
         }
     }
     assert_eq!(hashes[0]["leases"][0]["id"], 77);
     let newest = (0..MEMBERS).map(|member| lines("db-hash", cluster.data(member), &[]).remove(0));
-    let newest = newest
-        .max_by_key(|hash| hash["applied"]["index"].as_u64())
-        .expect("three");
+    let newest = newest.max_by_key(|hash| hash["applied"]["index"].as_u64()).expect("three");
     assert_eq!(newest["revision"], live.hash_revision);
     assert_eq!(newest["hash"], live.hash);
     assert_eq!(newest["compact_revision"], live.compact_revision);
 
     for (member, before) in before.iter().enumerate() {
-        assert!(
-            files(&cluster.data(member).join("member")) == *before,
-            "member {member}"
-        );
+        assert!(files(&cluster.data(member).join("member")) == *before, "member {member}");
     }
 }
 
@@ -166,10 +147,7 @@ async fn a_flipped_bit_is_refused_by_file_and_offset() {
         let refused = tool(name, cluster.data(0), &[]);
         let said = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert_eq!(refused.status.code(), Some(1), "{said}");
-        assert!(
-            said.contains(&segment.display().to_string()) && said.contains("damaged at byte"),
-            "{said}"
-        );
+        assert!(said.contains(&segment.display().to_string()) && said.contains("damaged at byte"), "{said}");
     }
     flip(&segment, 4_000);
 

@@ -32,11 +32,7 @@ async fn send(stream: &mut TcpStream, kind: u8, message: &impl Message) -> Optio
 
 /// Returns the kind and the body of the next frame, or `None` at the end, and for an HTTP request.
 async fn receive(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
-    let length = stream
-        .read_u32_le()
-        .await
-        .ok()
-        .filter(|length| *length < 1 << 20)?;
+    let length = stream.read_u32_le().await.ok().filter(|length| *length < 1 << 20)?;
     let mut frame = vec![0; 4 + length as usize];
     stream.read_exact(&mut frame).await.ok()?;
     Some((frame[4], frame.split_off(5)))
@@ -54,11 +50,7 @@ struct StandIn {
 impl StandIn {
     fn report(&self) -> peer::IncarnationReport {
         peer::IncarnationReport {
-            own: vec![peer::Incarnation {
-                number: 1,
-                nonce: self.nonce,
-                start: None,
-            }],
+            own: vec![peer::Incarnation { number: 1, nonce: self.nonce, start: None }],
             ..peer::IncarnationReport::default()
         }
     }
@@ -88,10 +80,7 @@ impl StandIn {
         };
         self.answers.lock().unwrap().push(answer.clone());
         send(&mut stream, HELLO, &answer).await?;
-        let report = peer::IncarnationReport {
-            release: self.release.to_owned(),
-            ..self.report()
-        };
+        let report = peer::IncarnationReport { release: self.release.to_owned(), ..self.report() };
         loop {
             match receive(&mut stream).await?.0 {
                 INCARNATION_REPORT => send(&mut stream, INCARNATION_REPORT, &report).await?,
@@ -103,16 +92,8 @@ impl StandIn {
     /// Dials `member`, which has dialed this process, and returns its hello.
     async fn dial(&self, member: &Member) -> peer::Hello {
         let id = member.client().member_id().await;
-        let hello = self
-            .answers
-            .lock()
-            .unwrap()
-            .iter()
-            .find(|answer| answer.to == id)
-            .cloned();
-        let mut stream = TcpStream::connect(member.peer_url.trim_start_matches("http://"))
-            .await
-            .unwrap();
+        let hello = self.answers.lock().unwrap().iter().find(|answer| answer.to == id).cloned();
+        let mut stream = TcpStream::connect(member.peer_url.trim_start_matches("http://")).await.unwrap();
         send(&mut stream, HELLO, &hello.unwrap()).await.unwrap();
         peer::Hello::decode(&*receive(&mut stream).await.unwrap().1).unwrap()
     }
@@ -126,9 +107,7 @@ async fn reported(member: &Member, peer: &Member, field: &str, text: &str) -> St
         let (_, _, body) = http::request(member.client_url.as_str(), "GET", REPORT_PATH, "").await;
         let report: Value = serde_json::from_str(&body).unwrap();
         let mut entries = report["members"].as_array().unwrap().iter();
-        let entry = entries
-            .find(|entry| entry["peer_urls"][0] == *peer.peer_url)
-            .unwrap();
+        let entry = entries.find(|entry| entry["peer_urls"][0] == *peer.peer_url).unwrap();
         let value = entry[field].as_str().unwrap_or_default();
         value.clone_into(&mut found.lock().unwrap());
         value.contains(text)
@@ -144,17 +123,10 @@ async fn a_peer_is_refused_in_both_directions_until_it_runs_the_previous_release
     cluster.spawn(1);
     cluster[0].ready().await;
     let (member, third) = (&cluster[0], &cluster[2]);
-    let listener = TcpListener::bind(third.peer_url.trim_start_matches("http://"))
-        .await
-        .unwrap();
+    let listener = TcpListener::bind(third.peer_url.trim_start_matches("http://")).await.unwrap();
     let releases = [("0.1.0", 0), ("0.3.0", 3), ("0.9.0", 4), (PREVIOUS_RELEASE, 4)];
     for (nonce, (release, feature_level_max)) in (1..).zip(releases) {
-        let stand_in = StandIn {
-            release,
-            feature_level_max,
-            nonce,
-            answers: Mutex::default(),
-        };
+        let stand_in = StandIn { release, feature_level_max, nonce, answers: Mutex::default() };
         let checks = async {
             if release == PREVIOUS_RELEASE {
                 reported(member, third, "version", release).await;
@@ -165,15 +137,9 @@ async fn a_peer_is_refused_in_both_directions_until_it_runs_the_previous_release
                 third.name, member.name
             );
             let refusal = reported(member, third, "dial_error", &both).await;
-            assert!(
-                refusal.contains(PREVIOUS_RELEASE) && refusal.ends_with("docs/upgrades.md"),
-                "{refusal}"
-            );
+            assert!(refusal.contains(PREVIOUS_RELEASE) && refusal.ends_with("docs/upgrades.md"), "{refusal}");
             let answer = stand_in.dial(member).await;
-            assert_eq!(
-                (answer.refusal, answer.removed, answer.incarnations),
-                (refusal, false, None)
-            );
+            assert_eq!((answer.refusal, answer.removed, answer.incarnations), (refusal, false, None));
             cluster.client(0).put("k", release).await;
         };
         tokio::select! {

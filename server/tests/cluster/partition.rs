@@ -46,21 +46,13 @@ async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
     let gap = load.shared.pulse.longest();
     let marked_at = cluster.client(survivor).put("z/marker", "after").await;
 
-    let lonely = asked_early
-        .join_next()
-        .await
-        .expect("one was asked")
-        .expect("no panic");
+    let lonely = asked_early.join_next().await.expect("one was asked").expect("no panic");
     let refused = lonely.expect_err("nobody but the old leader has seen this put");
     let stale = cluster.client(old).range(single("z/marker")).await;
     assert!(stale.is_err(), "a linearizable read without a quorum: {stale:?}");
     let mut serializable = single("z/marker");
     serializable.serializable = true;
-    let local = cluster
-        .client(old)
-        .range(serializable)
-        .await
-        .expect("needs no quorum");
+    let local = cluster.client(old).range(serializable).await.expect("needs no quorum");
     let found = kv_pairs(&local.kvs).pop().expect("the key exists");
     assert_eq!(found.value.as_ref(), b"before");
     // The length of the fault, not a wait for anything.
@@ -69,10 +61,9 @@ async fn a_partitioned_leader_is_replaced_and_never_answers_from_the_past() {
     cluster.networks().heal(old);
     let healed_at = Instant::now();
     let client = cluster.client(old);
-    let answer = eventually("a read through the old leader", || async {
-        client.range(single("z/marker")).await.ok()
-    })
-    .await;
+    let answer =
+        eventually("a read through the old leader", || async { client.range(single("z/marker")).await.ok() })
+            .await;
     let back_after = healed_at.elapsed();
     let pair = kv_pairs(&answer.kvs).pop().expect("the key exists");
     assert_eq!(
@@ -113,10 +104,7 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_asked_again
     let leader = cluster.leader(0).await;
     let (follower, client) = ((leader + 1) % MEMBERS, cluster.client(leader));
     let (holder, lease) = (client.grant(600).await, client.grant(600).await);
-    let request = |name, lease| LockRequest {
-        name: bytes(name),
-        lease,
-    };
+    let request = |name, lease| LockRequest { name: bytes(name), lease };
     let is_queued = async |name: &str| client.get(&format!("{name}/{lease:x}")).await.is_some();
     let mut waiters = tokio::task::JoinSet::new();
     for name in ["taken", "busy", "released", "repeated"] {
@@ -139,10 +127,7 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_asked_again
 
     cluster.networks().cut(follower);
     eventually("the loss of the leader", async || {
-        cluster
-            .status(follower)
-            .await
-            .is_some_and(|status| status.leader == 0)
+        cluster.status(follower).await.is_some_and(|status| status.leader == 0)
     })
     .await;
     waiters.shutdown().await;
@@ -155,10 +140,7 @@ async fn a_cut_off_member_withdraws_its_waiters_but_not_one_that_has_asked_again
     let mut repeated = tokio::task::JoinSet::new();
     repeated.spawn(async move { service.lock(again).await });
     let waiting_key = async || client.get(&format!("repeated/{lease:x}")).await;
-    eventually("the claim", async || {
-        waiting_key().await.is_some_and(|own| own.version == 2)
-    })
-    .await;
+    eventually("the claim", async || waiting_key().await.is_some_and(|own| own.version == 2)).await;
     let claimed = waiting_key().await;
     // The length of the fault, not a wait for anything.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -185,25 +167,19 @@ async fn the_page_of_a_cut_off_member_shows_that_it_has_no_quorum_and_advises_no
     let Some(mut browser) = Browser::start_for(host).await else {
         return;
     };
-    browser
-        .open(&format!("http://{}/status", cluster.endpoint(0)))
-        .await;
+    browser.open(&format!("http://{}/status", cluster.endpoint(0))).await;
     browser.wait_until_healthy().await;
 
     cluster.networks().cut(0);
     let first = "#health .banner.critical:first-child";
-    browser
-        .wait_for(first, "No quorum: this member reaches only 1 of 3 voters.")
-        .await;
+    browser.wait_for(first, "No quorum: this member reaches only 1 of 3 voters.").await;
     browser.wait_for(first, "may be serving").await;
     browser.assert_not_healthy().await;
     let advises_recovery = "/lost-quorum|force-new-cluster/.test(document.body.innerText)";
     assert_eq!(browser.evaluate(advises_recovery).await, false);
     browser.screenshot("partitioned").await;
-    eventually("a write of the others", async || {
-        cluster.client(1).put_request(put("k", "v")).await.is_ok()
-    })
-    .await;
+    eventually("a write of the others", async || cluster.client(1).put_request(put("k", "v")).await.is_ok())
+        .await;
 
     cluster.networks().heal(0);
     browser.wait_until_healthy().await;

@@ -22,9 +22,7 @@ async fn fill(client: &Client) {
         let value = "v".repeat(value_bytes);
         for number in 0.. {
             assert!(number < 100, "the prefix has no limit");
-            let result = client
-                .put_request(put(&format!("/t/a/{value_bytes}-{number}"), &value))
-                .await;
+            let result = client.put_request(put(&format!("/t/a/{value_bytes}-{number}"), &value)).await;
             if result.is_err() {
                 assert_refused(result, Code::ResourceExhausted, REFUSAL);
                 break;
@@ -43,37 +41,19 @@ async fn a_full_prefix_refuses_new_keys_by_every_path_and_its_neighbors_notice_n
         success: vec![request_op(RequestPut(put("/t/a/by-transaction", "")))],
         ..Default::default()
     };
-    assert_refused(
-        client.run(vec![RequestTxn(inner)]).await,
-        Code::ResourceExhausted,
-        REFUSAL,
-    );
+    assert_refused(client.run(vec![RequestTxn(inner)]).await, Code::ResourceExhausted, REFUSAL);
     let (name, lease) = (bytes("/t/a/waiter"), client.grant(60).await);
     assert_refused(
-        client
-            .lock()
-            .lock(LockRequest {
-                name: name.clone(),
-                lease,
-            })
-            .await,
+        client.lock().lock(LockRequest { name: name.clone(), lease }).await,
         Code::Unknown,
         REFUSAL,
     );
-    let campaign = CampaignRequest {
-        name,
-        lease,
-        ..Default::default()
-    };
+    let campaign = CampaignRequest { name, lease, ..Default::default() };
     assert_refused(client.election().campaign(campaign).await, Code::Unknown, REFUSAL);
     // The key is /t/a/by-the-gateway.
-    let (status, _, body) = request(
-        cluster.endpoint(0),
-        "POST",
-        "/v3/kv/put",
-        r#"{"key": "L3QvYS9ieS10aGUtZ2F0ZXdheQ=="}"#,
-    )
-    .await;
+    let (status, _, body) =
+        request(cluster.endpoint(0), "POST", "/v3/kv/put", r#"{"key": "L3QvYS9ieS10aGUtZ2F0ZXdheQ=="}"#)
+            .await;
     assert!(status == 429 && body.contains(REFUSAL), "{status} {body}");
 
     for key in ["/t/b/new", "/elsewhere"] {
@@ -83,43 +63,20 @@ async fn a_full_prefix_refuses_new_keys_by_every_path_and_its_neighbors_notice_n
     client.put("/t/a/10000-0", &"v".repeat(14_000)).await;
     assert!(client.status().await.unwrap().errors.is_empty(), "no alarm");
 
-    assert_eq!(
-        cluster[0]
-            .metric(r#"kelson_prefix_quota_refusals_total{rule="1"}"#)
-            .await,
-        7
-    );
+    assert_eq!(cluster[0].metric(r#"kelson_prefix_quota_refusals_total{rule="1"}"#).await, 7);
     let (_, metrics) = get(cluster.endpoint(0), "/metrics").await;
     assert!(
         metrics.contains(r#"kelson_prefix_quota_used_ratio{rule="1"} 1.0"#) && !metrics.contains("/t/"),
         "{metrics}"
     );
-    assert_eq!(
-        cluster.log(0).matches("prefix quota exceeded, refusing").count(),
-        1
-    );
-    let doctor = command(kelson())
-        .args(["doctor", "--endpoints", cluster.endpoint(1)])
-        .output()
-        .unwrap();
+    assert_eq!(cluster.log(0).matches("prefix quota exceeded, refusing").count(), 1);
+    let doctor = command(kelson()).args(["doctor", "--endpoints", cluster.endpoint(1)]).output().unwrap();
     let findings = String::from_utf8_lossy(&doctor.stdout);
-    assert_eq!(
-        findings.matches("FAULT   The prefix /t/a/ uses 10").count(),
-        1,
-        "{findings}"
-    );
+    assert_eq!(findings.matches("FAULT   The prefix /t/a/ uses 10").count(), 1, "{findings}");
 
-    client
-        .delete_request(delete_between("/t/a/", "/t/a0"))
-        .await
-        .unwrap();
+    client.delete_request(delete_between("/t/a/", "/t/a0")).await.unwrap();
     client.put("/t/a/again", "").await;
-    assert!(
-        !get(cluster.endpoint(0), "/status/json")
-            .await
-            .1
-            .contains("prefix_quota")
-    );
+    assert!(!get(cluster.endpoint(0), "/status/json").await.1.contains("prefix_quota"));
 }
 
 #[tokio::test]
@@ -132,17 +89,10 @@ async fn a_lagging_follower_refuses_no_write_that_fits() {
     // sleeps.
     let make_lag = async || {
         cluster.client(follower).revision().await;
-        let armed = ask(
-            cluster.fail_points(follower),
-            "PUT",
-            "beforeApplyOneEntryNormal",
-            "1*sleep(1500)->off",
-        );
+        let armed =
+            ask(cluster.fail_points(follower), "PUT", "beforeApplyOneEntryNormal", "1*sleep(1500)->off");
         assert_eq!(armed.await.0, 204);
-        through_leader
-            .delete_request(delete_between("x", "y"))
-            .await
-            .unwrap();
+        through_leader.delete_request(delete_between("x", "y")).await.unwrap();
     };
     let large = "v".repeat(60_000);
     through_leader.put("/t/a/first", &large).await;
@@ -170,19 +120,12 @@ async fn a_caller_without_permission_learns_nothing_about_a_prefix() {
     let (_, public) = get(metrics_url.trim_start_matches("http://"), "/status/json").await;
     assert!(!public.contains("/t/"), "{public}");
 
-    let stranger = AuthUserAddRequest {
-        name: "stranger".into(),
-        password: "secret".into(),
-        ..Default::default()
-    };
+    let stranger =
+        AuthUserAddRequest { name: "stranger".into(), password: "secret".into(), ..Default::default() };
     client.auth().user_add(stranger).await.unwrap();
     client.enable_auth("secret").await;
     for (user, code, text) in [
-        (
-            "stranger",
-            Code::PermissionDenied,
-            "etcdserver: permission denied",
-        ),
+        ("stranger", Code::PermissionDenied, "etcdserver: permission denied"),
         ("root", Code::ResourceExhausted, REFUSAL),
     ] {
         let token = client.log_in(user, "secret").await.unwrap();
@@ -193,36 +136,21 @@ async fn a_caller_without_permission_learns_nothing_about_a_prefix() {
 
 #[tokio::test]
 async fn the_manuals_rules_spare_each_tenants_leases_and_only_a_useless_rule_is_reported() {
-    let page = include_str!("../../../docs/kubernetes.md")
-        .replace("268435456", "1000")
-        .replace('\'', "");
-    let mut flags = Vec::from_iter(
-        page.lines()
-            .filter(|line| line.starts_with("--quota-prefix-bytes")),
-    );
+    let page = include_str!("../../../docs/kubernetes.md").replace("268435456", "1000").replace('\'', "");
+    let mut flags = Vec::from_iter(page.lines().filter(|line| line.starts_with("--quota-prefix-bytes")));
     flags.push("--quota-prefix-bytes=/one/pods/=-1");
     let cluster = Members::start_light(&kelson(), &flags).await;
     let (client, value) = (cluster.client(0), "v".repeat(2000));
     for tenant in ["one", "two"] {
-        let refusal = client
-            .put_request(put(&format!("/{tenant}/pods/default/a"), &value))
-            .await;
+        let refusal = client.put_request(put(&format!("/{tenant}/pods/default/a"), &value)).await;
         assert_eq!(refusal.unwrap_err().code(), Code::ResourceExhausted);
         for key in ["leases/kube-node-lease/a", "masterleases/10.0.0.1"] {
             client.put(&format!("/{tenant}/{key}"), &value).await;
         }
     }
-    let doctor = command(kelson())
-        .args(["doctor", "--endpoints", cluster.endpoint(0)])
-        .output();
+    let doctor = command(kelson()).args(["doctor", "--endpoints", cluster.endpoint(0)]).output();
     for text in [cluster.log(0), String::from_utf8(doctor.unwrap().stdout).unwrap()] {
-        let lines = Vec::from_iter(
-            text.lines()
-                .filter(|line| line.contains(" of --quota-prefix-bytes ")),
-        );
-        assert!(
-            matches!(lines[..], [line] if line.contains("/one/pods/=-1")),
-            "{text}"
-        );
+        let lines = Vec::from_iter(text.lines().filter(|line| line.contains(" of --quota-prefix-bytes ")));
+        assert!(matches!(lines[..], [line] if line.contains("/one/pods/=-1")), "{text}");
     }
 }

@@ -31,8 +31,7 @@ impl Pulse {
     pub fn beat(&self) {
         let now = self.now_micros();
         let before = self.last_micros.swap(now, Ordering::SeqCst);
-        self.longest_micros
-            .fetch_max(now.saturating_sub(before), Ordering::SeqCst);
+        self.longest_micros.fetch_max(now.saturating_sub(before), Ordering::SeqCst);
         self.beats.fetch_add(1, Ordering::SeqCst);
     }
 
@@ -44,9 +43,7 @@ impl Pulse {
 
     /// The longest pause since the measurement began, the present one included.
     pub fn longest(&self) -> Duration {
-        let present = self
-            .now_micros()
-            .saturating_sub(self.last_micros.load(Ordering::SeqCst));
+        let present = self.now_micros().saturating_sub(self.last_micros.load(Ordering::SeqCst));
         Duration::from_micros(self.longest_micros.load(Ordering::SeqCst).max(present))
     }
 
@@ -63,14 +60,7 @@ pub fn distribution(mut samples: Vec<Duration>) -> String {
     }
     samples.sort();
     let at = |percent: usize| samples[(samples.len() - 1) * percent / 100].as_millis();
-    format!(
-        "n={} min={} ms median={} ms p90={} ms max={} ms",
-        samples.len(),
-        at(0),
-        at(50),
-        at(90),
-        at(100)
-    )
+    format!("n={} min={} ms median={} ms p90={} ms max={} ms", samples.len(), at(0), at(50), at(90), at(100))
 }
 
 #[tokio::test(start_paused = true)]

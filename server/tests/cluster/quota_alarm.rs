@@ -17,11 +17,7 @@ const RAISER: usize = 2;
 const CLEARED_WITHIN: Duration = Duration::from_secs(17);
 
 async fn alarm(cluster: &Members, member: usize, action: AlarmAction, member_id: u64) -> Option<Vec<u64>> {
-    let request = pb::AlarmRequest {
-        action: action.into(),
-        member_id,
-        alarm: AlarmType::Nospace.into(),
-    };
+    let request = pb::AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Nospace.into() };
     let reply = cluster.client(member).maintenance().alarm(request).await.ok()?;
     let alarms = reply.into_inner().alarms;
     Some(alarms.iter().map(|alarm| alarm.member_id).collect())
@@ -58,10 +54,7 @@ async fn full() -> (Members, u64) {
 
 async fn wait_until_writable(cluster: &Members, member: usize) {
     let client = cluster.client(member);
-    eventually("a write", || async {
-        client.put_request(put("small", "")).await.ok()
-    })
-    .await;
+    eventually("a write", || async { client.put_request(put("small", "")).await.ok() }).await;
 }
 
 #[tokio::test]
@@ -119,12 +112,7 @@ async fn a_snapshot_keeps_only_the_alarms_that_were_raised_by_hand() {
     assert!(exported.status.success(), "{exported:?}");
     let disk = kelson_storage::disk::os::RealDisk::new();
     let snapshot = kelson_storage::etcd::Database::open(&disk, &file).unwrap();
-    let members: Vec<u64> = snapshot
-        .header()
-        .alarms
-        .iter()
-        .map(|(member, _)| *member)
-        .collect();
+    let members: Vec<u64> = snapshot.header().alarms.iter().map(|(member, _)| *member).collect();
     assert_eq!(members, [7]);
 }
 
@@ -148,12 +136,7 @@ async fn alarms_that_were_raised_by_hand_stay() {
 #[tokio::test]
 async fn the_leader_clears_the_alarm_of_a_member_whose_disk_hangs() {
     let (cluster, _) = full().await;
-    let hangs = ask(
-        cluster.fail_points(RAISER),
-        "PUT",
-        "walBeforeSync",
-        "sleep(600000)",
-    );
+    let hangs = ask(cluster.fail_points(RAISER), "PUT", "walBeforeSync", "sleep(600000)");
     assert_eq!(hangs.await.0, 204);
     // An entry, so that the member's WAL has work.
     alarms(&cluster, 0).await;
@@ -168,10 +151,7 @@ async fn an_alarm_that_replaces_a_quotas_by_hand_stays() {
     }
     let client = cluster.client(RAISER);
     let deleted = client.delete_request(delete_between("k", "l")).await.unwrap();
-    let request = pb::CompactionRequest {
-        revision: deleted.header.unwrap().revision,
-        physical: true,
-    };
+    let request = pb::CompactionRequest { revision: deleted.header.unwrap().revision, physical: true };
     client.kv().compact(request).await.unwrap();
     tokio::time::sleep(CLEARED_WITHIN).await;
     assert_eq!(alarms(&cluster, 0).await, [id]);

@@ -13,22 +13,15 @@ use crate::cluster::settings::{MEMBERS, kelson};
 
 /// Whether `member` can read the key `k` at `revision`. Any refusal must be that of a compaction.
 async fn has_history(cluster: &Members, member: usize, revision: i64) -> bool {
-    let range = pb::RangeRequest {
-        revision,
-        ..single("k")
-    };
+    let range = pb::RangeRequest { revision, ..single("k") };
     let refusal = cluster.client(member).range(range).await.err();
-    refusal
-        .inspect(|status| assert!(status.message().contains("compacted"), "{status}"))
-        .is_none()
+    refusal.inspect(|status| assert!(status.message().contains("compacted"), "{status}")).is_none()
 }
 
 /// Returns the copies of the database that `member` has kept before a raise.
 fn kept_copies(cluster: &Members, member: usize) -> Vec<PathBuf> {
     let files = std::fs::read_dir(cluster.data(member).join("member")).expect("own data");
-    let kept = files
-        .flatten()
-        .filter(|file| file.file_name().to_string_lossy().starts_with("before-raise"));
+    let kept = files.flatten().filter(|file| file.file_name().to_string_lossy().starts_with("before-raise"));
     kept.map(|file| file.path()).collect()
 }
 
@@ -69,11 +62,7 @@ async fn a_forced_member_starts_above_the_lost_writes_and_keeps_its_history_in_a
 
     cluster.set_flag(0, "force-new-cluster", "true");
     cluster.set_flag(0, "new-revision", "2");
-    assert!(
-        refusal(&mut cluster, 0)
-            .await
-            .contains("--new-revision must be above")
-    );
+    assert!(refusal(&mut cluster, 0).await.contains("--new-revision must be above"));
     cluster.set_flag(0, "new-revision", "0");
     restart(&mut cluster, 0).await;
     let raised = cluster.client(0).revision().await;
@@ -91,12 +80,7 @@ async fn a_forced_member_starts_above_the_lost_writes_and_keeps_its_history_in_a
     };
     let mut put_back = command_in(&kelson(), &cluster[0].scratch);
     put_back.args(["snapshot", "put-back"]).arg(kept);
-    put_back.args([
-        "--exact=k",
-        "--replace",
-        "--apply",
-        &format!("--revision={first}"),
-    ]);
+    put_back.args(["--exact=k", "--replace", "--apply", &format!("--revision={first}")]);
     outcome(put_back.args(["--endpoints", cluster.endpoint(0)])).unwrap();
     assert_eq!(cluster.client(0).get("k").await.unwrap().value, "first");
 
@@ -144,10 +128,7 @@ async fn a_single_member_is_raised_once_for_each_token_and_by_a_force_only_on_re
 async fn copies_of_different_ages_resume_at_the_revision_that_their_refusal_names() {
     let mut cluster = Members::start_light(&kelson(), &[]).await;
     for member in 0..MEMBERS {
-        cluster
-            .client(member)
-            .put("k", &format!("in copy {member}"))
-            .await;
+        cluster.client(member).put("k", &format!("in copy {member}")).await;
         take_copy(&mut cluster, member);
         restart(&mut cluster, member).await;
     }
@@ -196,10 +177,7 @@ async fn the_flags_of_one_lagging_member_cost_no_write_of_the_others() {
     (1..MEMBERS).for_each(|member| cluster.spawn(member));
     cluster.wait_until_healthy().await;
     for member in 0..MEMBERS {
-        assert_eq!(
-            cluster.client(member).get("k").await.unwrap().value,
-            "acknowledged"
-        );
+        assert_eq!(cluster.client(member).get("k").await.unwrap().value, "acknowledged");
         assert_eq!(cluster.client(member).revision().await, newest);
     }
 }
@@ -213,9 +191,7 @@ async fn members_with_different_revisions_wait_until_they_have_the_same() {
         cluster.set_flag(member, "new-revision", revision);
         cluster.spawn(member);
     }
-    cluster[1]
-        .logs("has --new-revision=1000000, and this member has 2000000")
-        .await;
+    cluster[1].logs("has --new-revision=1000000, and this member has 2000000").await;
     cluster.set_flag(1, "new-revision", "1000000");
     restart(&mut cluster, 1).await;
     assert_eq!(cluster.client(0).put("k", "v").await, 1_000_001);
@@ -246,9 +222,7 @@ async fn a_copy_whose_last_entries_were_never_committed_joins() {
         cluster.set_flag(member, "new-revision", "1000000");
     }
     // The third member stays down, so the cluster needs the former leader.
-    [former, others[0]]
-        .into_iter()
-        .for_each(|member| cluster.spawn(member));
+    [former, others[0]].into_iter().for_each(|member| cluster.spawn(member));
     cluster.wait_until_healthy().await;
     assert_eq!(cluster.client(former).get("k").await.unwrap().value, "kept");
     assert_eq!(cluster.client(former).put("k", "next").await, 1_000_001);

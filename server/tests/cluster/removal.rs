@@ -35,10 +35,7 @@ async fn assert_stays_out(cluster: &mut Members, member: usize, flags: &[&str]) 
 /// Follows the advice in the member's log.
 fn take_the_removal_back(cluster: &Members, member: usize) {
     let [from, to] = ["member/removed", "member/was-removed"].map(|name| cluster.data(member).join(name));
-    let (log, advice) = (
-        cluster.log(member),
-        format!("rename {} to {}", from.display(), to.display()),
-    );
+    let (log, advice) = (cluster.log(member), format!("rename {} to {}", from.display(), to.display()));
     assert!(log.contains(&advice), "{log}");
     fs::rename(from, to).expect("the member has recorded its removal");
 }
@@ -86,9 +83,7 @@ async fn a_restore_ends_a_removal() {
     kelson_launcher::outcome(export.arg(cluster.data(0)).current_dir(&cluster[0].scratch))
         .expect("an export");
     for member in FORMER {
-        cluster[member]
-            .restore(&kelson(), "s.db --replace --keep-revision")
-            .expect("a restore");
+        cluster[member].restore(&kelson(), "s.db --replace --keep-revision").expect("a restore");
         cluster.spawn(member);
     }
     cluster.wait_until_healthy().await;

@@ -20,10 +20,7 @@ const REPLICA: usize = 1;
 
 /// Adds `member` as a learner, starts it with `--replica`, and returns its id once it serves.
 pub(super) async fn start_replica(cluster: &mut Members, member: usize) -> u64 {
-    let added = cluster
-        .client(VOTER)
-        .add_learner(&[&cluster[member].peer_url])
-        .await;
+    let added = cluster.client(VOTER).add_learner(&[&cluster[member].peer_url]).await;
     let added = added.expect("the addition");
     cluster[member].initial_cluster = initial_cluster(&added, &cluster[member].name);
     cluster.set_flag(member, "replica", "true");
@@ -35,9 +32,7 @@ pub(super) async fn start_replica(cluster: &mut Members, member: usize) -> u64 {
 /// Waits until `kelson SUBCOMMAND` prints `text` when it is pointed at `member`.
 async fn prints(cluster: &Members, subcommand: &str, member: usize, text: &str) {
     eventually(text, async || {
-        let output = command(kelson())
-            .args([subcommand, "--endpoints", cluster.endpoint(member)])
-            .output();
+        let output = command(kelson()).args([subcommand, "--endpoints", cluster.endpoint(member)]).output();
         String::from_utf8_lossy(&output.expect("the binary starts").stdout).contains(text)
     })
     .await;
@@ -63,12 +58,7 @@ async fn a_replica_serves_everything_through_a_leader_change_and_is_no_part_of_t
     cluster.kill(first);
     let second = cluster.leader_after(index, first).await;
     let renewal = futures::stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-    let mut renewed = replica
-        .lease()
-        .lease_keep_alive(renewal)
-        .await
-        .unwrap()
-        .into_inner();
+    let mut renewed = replica.lease().lease_keep_alive(renewal).await.unwrap().into_inner();
     assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
     replica.revoke(lease).await.unwrap();
     assert_eq!(watch.events(2).await, ["PUT k=v @2", "DELETE k @3"]);
@@ -81,10 +71,7 @@ async fn a_replica_serves_everything_through_a_leader_change_and_is_no_part_of_t
     cluster.kill(second);
     let (read, is_ready) = tokio::join!(replica.range(single("k")), is_ready(&cluster, index));
     assert!(read.is_err() && !is_ready, "{read:?}");
-    let local = pb::RangeRequest {
-        serializable: true,
-        ..single("k")
-    };
+    let local = pb::RangeRequest { serializable: true, ..single("k") };
     assert_eq!(replica.range(local).await.unwrap().count, 1);
     assert!(replica.status().await.unwrap().is_learner);
 }
@@ -112,38 +99,15 @@ async fn the_quota_of_a_replica_raises_no_alarm_until_it_is_promoted() {
     cluster.set_flag(REPLICA, "quota-backend-bytes", "500000");
     let id = start_replica(&mut cluster, REPLICA).await;
     let (voter, replica) = (cluster.client(VOTER), cluster.client(REPLICA));
-    let (large, no_space) = (
-        put("k", &"x".repeat(600_000)),
-        "etcdserver: mvcc: database space exceeded",
-    );
-    assert_refused(
-        replica.put_request(large.clone()).await,
-        Code::ResourceExhausted,
-        no_space,
-    );
+    let (large, no_space) = (put("k", &"x".repeat(600_000)), "etcdserver: mvcc: database space exceeded");
+    assert_refused(replica.put_request(large.clone()).await, Code::ResourceExhausted, no_space);
     voter.put_request(large.clone()).await.unwrap();
 
     eventually("the promotion", async || voter.promote_member(id).await.is_ok()).await;
-    cluster
-        .wait_for_metric(REPLICA, "kelson_server_is_replica", 0)
-        .await;
-    prints(
-        &cluster,
-        "doctor",
-        VOTER,
-        "Member m1 runs with --replica, but it is a voter.",
-    )
-    .await;
-    assert_refused(
-        replica.put_request(large).await,
-        Code::ResourceExhausted,
-        no_space,
-    );
-    assert_refused(
-        voter.put_request(put("k", "v")).await,
-        Code::ResourceExhausted,
-        no_space,
-    );
+    cluster.wait_for_metric(REPLICA, "kelson_server_is_replica", 0).await;
+    prints(&cluster, "doctor", VOTER, "Member m1 runs with --replica, but it is a voter.").await;
+    assert_refused(replica.put_request(large).await, Code::ResourceExhausted, no_space);
+    assert_refused(voter.put_request(put("k", "v")).await, Code::ResourceExhausted, no_space);
 }
 
 #[tokio::test]
@@ -178,11 +142,7 @@ async fn without_the_flag_a_replica_refuses_clients_as_any_learner_does() {
         learner.grant_request(60, 0).await.map(drop),
         learner.log_in("root", "secret").await.map(drop),
     ] {
-        assert_refused(
-            refused,
-            Code::FailedPrecondition,
-            "etcdserver: rpc not supported for learner",
-        );
+        assert_refused(refused, Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
     }
     assert!(!is_ready(&cluster, REPLICA).await);
     prints(&cluster, "status", VOTER, " learner ").await;

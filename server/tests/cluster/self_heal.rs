@@ -22,9 +22,7 @@ async fn assert_healed(cluster: &mut Members, member: usize, lost: &[u64]) -> u6
     let listed = ids(&client.member_list().await.members);
     assert!(listed.len() == MEMBERS && listed.contains(&id), "{listed:x?}");
     assert!(!lost.iter().any(|id| listed.contains(id)), "{listed:x?}");
-    cluster
-        .assert_equal_hashes(client.put("after", "healing").await)
-        .await;
+    cluster.assert_equal_hashes(client.put("after", "healing").await).await;
     id
 }
 
@@ -32,11 +30,7 @@ async fn assert_healed(cluster: &mut Members, member: usize, lost: &[u64]) -> u6
 async fn a_wiped_member_replaces_itself_each_time() {
     let mut cluster = start().await;
     for member in 0..MEMBERS {
-        assert!(
-            cluster.logged(member, REPLACED).is_empty(),
-            "{}",
-            cluster.log(member)
-        );
+        assert!(cluster.logged(member, REPLACED).is_empty(), "{}", cluster.log(member));
     }
     cluster.client(0).put("before", "the loss").await;
     let member = cluster.leader(0).await;
@@ -73,10 +67,7 @@ async fn a_wiped_member_waits_for_a_quorum_and_says_why() {
     cluster.wait_for_line(2, unconfirmed).await;
     cluster.spawn(0);
     let no_quorum = format!("the cluster knows this member as {lost:x}, but has no quorum");
-    eventually(&no_quorum, || async {
-        cluster.log(2).contains(&no_quorum).then_some(())
-    })
-    .await;
+    eventually(&no_quorum, || async { cluster.log(2).contains(&no_quorum).then_some(()) }).await;
     assert!(cluster.logged(2, REPLACED).is_empty());
 
     cluster.spawn(1);
@@ -100,9 +91,7 @@ async fn a_member_that_is_killed_or_wiped_while_it_heals_still_heals() {
         cluster.kill(2);
         let replacements = cluster.logged(2, REPLACED);
         assert_eq!(replacements.len(), interruptions);
-        let interrupted = replacements[interruptions - 1]["local-member-id"]
-            .as_str()
-            .expect("an id");
+        let interrupted = replacements[interruptions - 1]["local-member-id"].as_str().expect("an id");
         let interrupted = u64::from_str_radix(interrupted, 16).expect("a hexadecimal id");
         if is_wiped {
             cluster.wipe(2);

@@ -37,20 +37,12 @@ pub async fn stall(cluster: &Members, members: &[usize], token: Option<&str>) ->
     for member in members {
         // Entries that are still on their way must not hit the fail point.
         let request = with_metadata(single("x"), token.map(|token| ("token", token)));
-        cluster
-            .client(*member)
-            .kv()
-            .range(request)
-            .await
-            .expect("a quorum");
+        cluster.client(*member).kv().range(request).await.expect("a quorum");
     }
     let until = Instant::now() + STALL;
     let terms = format!("1*sleep({})->off", STALL.as_millis());
     for member in members {
-        assert_eq!(
-            ask(cluster.fail_points(*member), "PUT", POINT, &terms).await.0,
-            204
-        );
+        assert_eq!(ask(cluster.fail_points(*member), "PUT", POINT, &terms).await.0, 204);
     }
     let request = with_metadata(delete_between("x/", "x0"), token.map(|token| ("token", token)));
     let writer = (0..MEMBERS).find(|member| !members.contains(member));
@@ -93,17 +85,11 @@ async fn a_lease_is_renewed_through_every_member_while_none_applies() {
     let cluster = start().await;
     let client = cluster.client(0);
     let lease = client.grant(TTL).await;
-    let request = pb::PutRequest {
-        lease,
-        ..put("lock", "")
-    };
+    let request = pb::PutRequest { lease, ..put("lock", "") };
     client.put_request(request).await.unwrap();
     let (until, _writing) = stall(&cluster, &[0, 1, 2], None).await;
     for member in 0..MEMBERS {
-        let request = pb::LeaseTimeToLiveRequest {
-            id: lease,
-            keys: false,
-        };
+        let request = pb::LeaseTimeToLiveRequest { id: lease, keys: false };
         let left = cluster.client(member).lease().lease_time_to_live(request).await;
         assert_eq!(left.unwrap().into_inner().granted_ttl, TTL);
     }
@@ -125,11 +111,7 @@ async fn a_lease_is_renewed_with_auth_while_no_member_applies() {
     let as_root = Some(("token", token.as_str()));
     let grant = with_metadata(pb::LeaseGrantRequest { ttl: 600, id: 8 }, as_root);
     leases.lease_grant(grant).await.unwrap();
-    let user = pb::AuthUserAddRequest {
-        name: "app".into(),
-        password: "app".into(),
-        ..Default::default()
-    };
+    let user = pb::AuthUserAddRequest { name: "app".into(), password: "app".into(), ..Default::default() };
     auth.user_add(with_metadata(user, as_root)).await.unwrap();
     let app = cluster.client(0).log_in("app", "app").await.unwrap();
     renew(&cluster, 0, 7, Some(&token)).await;

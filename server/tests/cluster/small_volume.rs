@@ -40,23 +40,12 @@ impl Fixture {
         fs::create_dir(&volume).expect("scratch space");
         let script = format!("{mount} && echo && exec cat");
         let mut unshare = Command::new("unshare");
-        unshare
-            .args([if is_rootless { "-rm" } else { "-m" }, "sh", "-c", &script])
-            .arg(&volume);
-        let mut mounter = unshare
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .ok()?;
+        unshare.args([if is_rootless { "-rm" } else { "-m" }, "sh", "-c", &script]).arg(&volume);
+        let mut mounter = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?;
         mounter.stdout.take()?.read_exact(&mut [0]).ok()?;
         let mut member = Member::new(scratch.path(), "m", &[]);
         member.data_dir = volume.join("data");
-        Some(Self {
-            member,
-            mounter,
-            is_rootless,
-            scratch,
-        })
+        Some(Self { member, mounter, is_rootless, scratch })
     }
 
     async fn start(&mut self) {
@@ -71,12 +60,7 @@ impl Fixture {
 
     /// Returns the path by which this process reaches the file `name` on the volume.
     fn path(&self, name: &str) -> PathBuf {
-        format!(
-            "/proc/{}/root{}/volume/{name}",
-            self.mounter.id(),
-            self.scratch.path().display()
-        )
-        .into()
+        format!("/proc/{}/root{}/volume/{name}", self.mounter.id(), self.scratch.path().display()).into()
     }
 }
 
@@ -86,9 +70,7 @@ const NEEDS: &str = "unshare and the right to make namespaces";
 async fn write(client: &Client, number: u64) -> Result<i64, Status> {
     let mut random = Random::new(number);
     let value: Vec<u8> = (0..1 << 17).flat_map(|_| random.number().to_le_bytes()).collect();
-    let response = client
-        .put_request(put_leased(&format!("k{}", number % 12), value, 0))
-        .await?;
+    let response = client.put_request(put_leased(&format!("k{}", number % 12), value, 0)).await?;
     Ok(response.header.unwrap_or_default().revision)
 }
 
@@ -102,17 +84,10 @@ async fn a_backup_that_is_not_read_is_given_up_with_its_reason_and_the_next_one_
         write(&client, number).await.unwrap();
     }
     let mut maintenance = Client::of(fixture.member.endpoint()).maintenance();
-    let mut unread = maintenance
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let mut unread = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     unread.message().await.unwrap();
     for number in (0..200).take_while(|_| !fixture.member.log().contains("giving up a snapshot")) {
-        client
-            .compact(write(&client, number).await.unwrap())
-            .await
-            .unwrap();
+        client.compact(write(&client, number).await.unwrap()).await.unwrap();
     }
     let error = loop {
         match unread.message().await {
@@ -122,11 +97,7 @@ async fn a_backup_that_is_not_read_is_given_up_with_its_reason_and_the_next_one_
     };
     assert_eq!(error.code(), Code::ResourceExhausted);
     assert!(error.message().contains("short of disk space"), "{error}");
-    let mut next = maintenance
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let mut next = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     while next.message().await.unwrap().is_some() {}
 }
 
@@ -140,17 +111,10 @@ async fn a_backup_outlasts_a_compaction_that_takes_no_space() {
         revision = write(&client, number).await.unwrap();
     }
     let mut maintenance = Client::of(fixture.member.endpoint()).maintenance();
-    let mut backup = maintenance
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let mut backup = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     backup.message().await.unwrap();
     // It pins 60 MiB that the compaction deletes, which is more than what is free.
-    let compaction = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
+    let compaction = pb::CompactionRequest { revision, physical: true };
     client.kv().compact(compaction).await.unwrap();
     // The member decides at least once in this time.
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -187,12 +151,7 @@ async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
     };
     fixture.start().await;
     let (member, filler) = (&fixture.member, File::create(fixture.path("filler")).unwrap());
-    let put = async || {
-        member
-            .client()
-            .put_request(put_leased("k", vec![1; 100], 0))
-            .await
-    };
+    let put = async || member.client().put_request(put_leased("k", vec![1; 100], 0)).await;
     // The member releases its spare segments, and the other program takes those too.
     eventually("the alarm and its cause", async || {
         let space = rustix::fs::fstatvfs(&filler).unwrap();
@@ -201,9 +160,7 @@ async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
         // It takes half at a time, because the member may allocate a segment meanwhile.
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), end, surplus / 2).ok();
         let doctor = || {
-            let output = command(kelson())
-                .args(["doctor", "--endpoints", member.endpoint()])
-                .output();
+            let output = command(kelson()).args(["doctor", "--endpoints", member.endpoint()]).output();
             String::from_utf8(output.unwrap().stdout).unwrap()
         };
         member.metric("kelson_disk_space_pressure").await == 3
@@ -224,15 +181,11 @@ async fn the_log_and_the_doctor_warn_of_the_size_and_of_the_last_inodes() {
     for number in 0..120 {
         File::create(fixture.path(&number.to_string())).unwrap();
     }
-    for warning in [
-        "has 128 MiB, but a quota of 2048 MiB needs 4608 MiB",
-        "free inodes",
-    ] {
+    for warning in ["has 128 MiB, but a quota of 2048 MiB needs 4608 MiB", "free inodes"] {
         fixture.member.logs(warning).await;
         eventually(warning, async || {
-            let doctor = command(kelson())
-                .args(["doctor", "--endpoints", fixture.member.endpoint()])
-                .output();
+            let doctor =
+                command(kelson()).args(["doctor", "--endpoints", fixture.member.endpoint()]).output();
             String::from_utf8_lossy(&doctor.unwrap().stdout).contains(warning)
         })
         .await;

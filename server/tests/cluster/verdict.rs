@@ -55,11 +55,7 @@ impl<'a> Verdict<'a> {
             ["c", writer] => self.see_counter(pair, &key, writer, |writer| &writer.puts),
             ["s", writer] => {
                 if number(&pair.value) != pair.version {
-                    self.wrong(format!(
-                        "{key} holds {} after {} steps",
-                        number(&pair.value),
-                        pair.version
-                    ));
+                    self.wrong(format!("{key} holds {} after {} steps", number(&pair.value), pair.version));
                 }
                 self.see_counter(pair, &key, writer, |writer| &writer.swaps);
             }
@@ -80,9 +76,7 @@ impl<'a> Verdict<'a> {
                 self.acknowledged += 1;
                 if pair.mod_revision != *revision {
                     let found = pair.mod_revision;
-                    self.wrong(format!(
-                        "{key} was acknowledged at {revision} and stands at {found}"
-                    ));
+                    self.wrong(format!("{key} was acknowledged at {revision} and stands at {found}"));
                 }
             }
         }
@@ -101,10 +95,7 @@ impl<'a> Verdict<'a> {
         self.counters += 1;
         let steps = counted.acknowledged..=counted.acknowledged + counted.unknown;
         if !steps.contains(&pair.version) {
-            self.wrong(format!(
-                "{key} has version {} after {steps:?} writes",
-                pair.version
-            ));
+            self.wrong(format!("{key} has version {} after {steps:?} writes", pair.version));
         }
         if pair.mod_revision < counted.newest {
             self.wrong(format!(
@@ -130,20 +121,14 @@ impl<'a> Verdict<'a> {
             self.wrong(format!("{found} of {expected} acknowledged puts are there"));
         }
         let counted = |counted: &Counted| usize::from(counted.acknowledged > 0);
-        let needed: usize = self
-            .writers
-            .iter()
-            .map(|writer| counted(&writer.puts) + counted(&writer.swaps))
-            .sum();
+        let needed: usize =
+            self.writers.iter().map(|writer| counted(&writer.puts) + counted(&writer.swaps)).sum();
         if counters && self.counters < needed {
             let found = self.counters;
             self.wrong(format!("{found} of {needed} counters are there"));
         }
         if self.violations.is_empty() {
-            return Ok(Tally {
-                acknowledged: self.acknowledged,
-                unknown: self.unknown,
-            });
+            return Ok(Tally { acknowledged: self.acknowledged, unknown: self.unknown });
         }
         let count = self.violations.len();
         self.violations.truncate(VIOLATIONS_MAX);
@@ -216,11 +201,7 @@ mod tests {
         let outcomes = vec![Outcome::Acknowledged(5), Outcome::Unknown];
         writer.unique.insert(0, outcomes);
         for counted in [&mut writer.puts, &mut writer.swaps] {
-            *counted = Counted {
-                acknowledged: 3,
-                unknown: 1,
-                newest: 9,
-            };
+            *counted = Counted { acknowledged: 3, unknown: 1, newest: 9 };
         }
         vec![writer]
     }
@@ -243,11 +224,7 @@ mod tests {
     }
 
     fn store() -> Vec<KeyValue> {
-        vec![
-            unique(0, 5, 1),
-            pair(put_key(0), "3", 6, 9, 3),
-            pair(swap_key(0), "3", 7, 10, 3),
-        ]
+        vec![unique(0, 5, 1), pair(put_key(0), "3", 6, 9, 3), pair(swap_key(0), "3", 7, 10, 3)]
     }
 
     fn verdict(store: &[KeyValue]) -> Result<Tally, String> {
@@ -258,10 +235,7 @@ mod tests {
     }
 
     fn tally(unknown: usize) -> Tally {
-        Tally {
-            acknowledged: 1,
-            unknown,
-        }
+        Tally { acknowledged: 1, unknown }
     }
 
     #[test]

@@ -20,10 +20,7 @@ const READY: &str = "ready to serve client requests";
 const SILENT_FOR: Duration = Duration::from_secs(8);
 
 fn serializable(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        serializable: true,
-        ..single(key)
-    }
+    pb::RangeRequest { serializable: true, ..single(key) }
 }
 
 /// Returns a cluster in which member 0 has logged the commit of key `k`.
@@ -77,13 +74,7 @@ async fn read(client: &Client, token: Option<&str>) -> Result<i64, tonic::Status
 async fn it_serves_its_own_data_and_is_ready_only_with_a_quorum() {
     let mut cluster = start().await;
     // So that the newest key is only in the log.
-    let stalled = ask(
-        cluster.fail_points(0),
-        "PUT",
-        "backendBeforeCommit",
-        "sleep(90000)",
-    )
-    .await;
+    let stalled = ask(cluster.fail_points(0), "PUT", "backendBeforeCommit", "sleep(90000)").await;
     assert_eq!(stalled.0, 204);
     cluster.client(0).put("logged", "v").await;
     cluster.client(0).put("later", "").await;
@@ -94,18 +85,11 @@ async fn it_serves_its_own_data_and_is_ready_only_with_a_quorum() {
 
     assert_eq!(client.range(serializable("logged")).await.unwrap().count, 1);
     assert_eq!(client.status().await.unwrap().errors, ["etcdserver: no leader"]);
-    let members = client
-        .cluster()
-        .member_list(pb::MemberListRequest::default())
-        .await;
+    let members = client.cluster().member_list(pb::MemberListRequest::default()).await;
     assert_eq!(members.unwrap().into_inner().members.len(), MEMBERS);
     let snapshot = client.maintenance().snapshot(pb::SnapshotRequest {}).await;
     let refusal = snapshot.unwrap().into_inner().message().await.unwrap_err();
-    assert_eq!(
-        refusal.code(),
-        Code::FailedPrecondition,
-        "etcdctl would retry forever"
-    );
+    assert_eq!(refusal.code(), Code::FailedPrecondition, "etcdctl would retry forever");
     assert!(refusal.message().contains("--allow-stale"), "{refusal}");
     let endpoint = &cluster.endpoints()[0];
     for (path, code) in [("livez", 200), ("readyz", 503), ("status", 200)] {
@@ -130,10 +114,7 @@ async fn it_checks_logins_and_tokens_by_itself() {
     let client = restart_alone(&mut cluster).await;
     let refused = read(&client, None).await;
     assert_refused(refused, Code::InvalidArgument, "etcdserver: user name is empty");
-    assert_eq!(
-        client.log_in("root", "wrong").await.unwrap_err().code(),
-        Code::InvalidArgument
-    );
+    assert_eq!(client.log_in("root", "wrong").await.unwrap_err().code(), Code::InvalidArgument);
     for token in [earlier, client.log_in("root", "secret").await.unwrap()] {
         assert_eq!(read(&client, Some(&token)).await.unwrap(), 1);
     }
@@ -157,23 +138,15 @@ async fn a_login_without_a_token_key_is_valid_until_a_quorum_draws_one() {
     }
     cluster.kill(1);
     let client = restart_alone(&mut cluster).await;
-    assert_eq!(
-        read(&client, Some(&token)).await.unwrap_err().code(),
-        Code::Unauthenticated
-    );
+    assert_eq!(read(&client, Some(&token)).await.unwrap_err().code(), Code::Unauthenticated);
     let local = client.log_in("root", "secret").await.unwrap();
     assert_eq!(read(&client, Some(&local)).await.unwrap(), 1);
 
     cluster.spawn(1);
     let is_ready = || async { (cluster.log(0).matches(READY).count() == 2).then_some(()) };
     eventually("the member to join", is_ready).await;
-    write(&client, &client.log_in("root", "secret").await.unwrap())
-        .await
-        .unwrap();
-    assert_eq!(
-        read(&client, Some(&local)).await.unwrap_err().code(),
-        Code::Unauthenticated
-    );
+    write(&client, &client.log_in("root", "secret").await.unwrap()).await.unwrap();
+    assert_eq!(read(&client, Some(&local)).await.unwrap_err().code(), Code::Unauthenticated);
 }
 
 #[tokio::test]
@@ -203,11 +176,7 @@ async fn a_restored_copy_stays_silent() {
 async fn a_quarantined_member_stays_silent() {
     let mut cluster = start().await;
     kill_all(&mut cluster);
-    std::fs::write(
-        cluster.data(0).join("member/diverged"),
-        "undecided\nby the test\n",
-    )
-    .unwrap();
+    std::fs::write(cluster.data(0).join("member/diverged"), "undecided\nby the test\n").unwrap();
     assert_silent_alone(&mut cluster).await;
 }
 

@@ -146,9 +146,7 @@ impl Writer {
 
     async fn count(&mut self, client: &Client) -> Result<(), Status> {
         let attempt = self.puts.acknowledged + self.puts.unknown + 1;
-        let (outcome, result) = self
-            .put(client, put(&put_key(self.id), &attempt.to_string()))
-            .await;
+        let (outcome, result) = self.put(client, put(&put_key(self.id), &attempt.to_string())).await;
         self.puts.record(outcome);
         result
     }
@@ -251,9 +249,5 @@ pub fn number(value: &Bytes) -> i64 {
 async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     tokio::time::timeout(ANSWER_TIMEOUT, call)
         .await
-        .unwrap_or_else(|_| {
-            Err(Status::deadline_exceeded(
-                "no answer within the writer's patience",
-            ))
-        })
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer within the writer's patience")))
 }

@@ -22,10 +22,7 @@ const LENIENT: &str = "--strict-reconfig-check=false";
 /// Runs `line` against `endpoints`. Unless the line has a time limit, it has one that a loaded machine does
 /// not reach.
 async fn kelson(line: &str, endpoints: &str) -> Ended {
-    let variables = [
-        ("ETCDCTL_ENDPOINTS", endpoints),
-        ("ETCDCTL_COMMAND_TIMEOUT", "50s"),
-    ];
+    let variables = [("ETCDCTL_ENDPOINTS", endpoints), ("ETCDCTL_COMMAND_TIMEOUT", "50s")];
     run(&Vec::from_iter(line.split(' ')), &variables).await
 }
 
@@ -65,10 +62,7 @@ async fn three(flags: &[&str], adjust: impl Fn(&mut Cluster)) -> Cluster {
 fn shell(script: &str, endpoint: &str) -> Result<String, String> {
     let mut shell = kelson_launcher::command("sh");
     shell.args(["-ec", &format!("kelson() {{ '{KELSON}' \"$@\"; }}\n{script}")]);
-    outcome(shell.envs([
-        ("ETCDCTL_ENDPOINTS", endpoint),
-        ("ETCDCTL_COMMAND_TIMEOUT", "50s"),
-    ]))
+    outcome(shell.envs([("ETCDCTL_ENDPOINTS", endpoint), ("ETCDCTL_COMMAND_TIMEOUT", "50s")]))
 }
 
 #[tokio::test]
@@ -76,26 +70,16 @@ async fn a_repeated_removal_by_name_spares_the_replacement() {
     let mut cluster = three(&[LENIENT], |_| ()).await;
     let (endpoint, peer_url) = (cluster.endpoint(0).to_owned(), cluster[2].peer_url.clone());
     let old = cluster.client(2).member_id().await;
-    fails(
-        "member remove m2",
-        &endpoint,
-        &format!("`kelson member remove {old:x}`"),
-    )
-    .await;
+    fails("member remove m2", &endpoint, &format!("`kelson member remove {old:x}`")).await;
     cluster[2].stop().await;
     let removed = succeeds_eventually("member remove m2", &endpoint).await;
-    assert!(
-        removed.starts_with(&format!("Member {old:16x} removed")),
-        "{removed}"
-    );
+    assert!(removed.starts_with(&format!("Member {old:16x} removed")), "{removed}");
     fails("member remove m2", &endpoint, "member not found").await;
 
     let added = cluster.client(0).add_voter(&[&peer_url]).await.unwrap();
     cluster[2].wipe();
     cluster[2].initial_cluster = initial_cluster(&added, "m2");
-    cluster[2]
-        .flags
-        .push("--initial-cluster-state=existing".to_owned());
+    cluster[2].flags.push("--initial-cluster-state=existing".to_owned());
     cluster.spawn(2);
     cluster.wait_until_healthy().await;
     let by_id = format!("member remove {:x}", added_id(&added));
@@ -127,10 +111,8 @@ async fn a_witness_is_removed_by_name_only_once_it_is_down() {
 #[tokio::test]
 async fn a_member_that_only_its_peers_reach_responds_and_a_frozen_one_does_not() {
     let elsewhere = format!("--advertise-client-urls={}", unused_url());
-    let cluster = three(&[LENIENT, "--worker-threads=2"], |cluster| {
-        cluster[2].flags.push(elsewhere.clone())
-    })
-    .await;
+    let cluster =
+        three(&[LENIENT, "--worker-threads=2"], |cluster| cluster[2].flags.push(elsewhere.clone())).await;
     fails("member remove m2", cluster.endpoint(0), "m2 responds").await;
     cluster[2].signal(libc::SIGSTOP);
     let both = format!("{},{}", cluster.endpoint(0), cluster.endpoint(2));
@@ -152,18 +134,11 @@ async fn a_name_that_is_another_members_id_is_refused() {
     cluster[0].name = format!("{id:x}");
     cluster.spawn(0);
     eventually("the new name", async || {
-        kelson("member list", &endpoint)
-            .await
-            .stdout
-            .contains(&format!("started, {id:x},"))
+        kelson("member list", &endpoint).await.stdout.contains(&format!("started, {id:x},"))
     })
     .await;
-    for command in [
-        "member remove",
-        "member promote",
-        "member update --peer-urls=http://a:1",
-        "move-leader",
-    ] {
+    for command in ["member remove", "member promote", "member update --peer-urls=http://a:1", "move-leader"]
+    {
         fails(&format!("{command} {id:x}"), &endpoint, "fits several members").await;
     }
     succeeds(&format!("member remove {url}/"), &endpoint).await;
@@ -190,27 +165,17 @@ async fn move_leader_finds_the_leader_also_with_auth() {
 async fn with_auth_a_learner_among_the_endpoints_is_passed_over() {
     let mut cluster = cluster(1, &[LENIENT, "--bcrypt-cost=4"]).await;
     cluster.push(&["--initial-cluster-state=existing"]);
-    let added = cluster
-        .client(0)
-        .add_learner(&[&cluster[1].peer_url])
-        .await
-        .unwrap();
+    let added = cluster.client(0).add_learner(&[&cluster[1].peer_url]).await.unwrap();
     cluster[1].initial_cluster = initial_cluster(&added, "m1");
     cluster.client(0).enable_auth("secret").await;
     cluster.spawn(1);
     eventually("the learner to require a user", async || {
-        kelson("endpoint status", cluster.endpoint(1))
-            .await
-            .stderr
-            .contains("user name is empty")
+        kelson("endpoint status", cluster.endpoint(1)).await.stderr.contains("user name is empty")
     })
     .await;
     let endpoints = [1, 1, 1, 0].map(|index| cluster.endpoint(index)).join(",");
     for _ in 0..5 {
-        assert_eq!(
-            succeeds("user list --user=root:secret", &endpoints).await,
-            "root\n"
-        );
+        assert_eq!(succeeds("user list --user=root:secret", &endpoints).await, "root\n");
     }
 }
 
@@ -222,48 +187,23 @@ async fn the_manuals_example_frees_the_history_and_can_be_repeated() {
     let page = Page::new(include_str!("../../../docs/commands.md"), "sh");
     for _ in 0..2 {
         let printed = shell(page.block("Administer a cluster 1"), cluster.endpoint(0)).unwrap();
-        assert!(
-            printed.contains(&format!("compacted revision {current}\n")),
-            "{printed}"
-        );
+        assert!(printed.contains(&format!("compacted revision {current}\n")), "{printed}");
     }
-    let request = RangeRequest {
-        revision: old,
-        ..single("k")
-    };
-    assert!(
-        client
-            .range(request)
-            .await
-            .unwrap_err()
-            .message()
-            .contains("compacted")
-    );
-    fails(
-        &format!("compact {current}"),
-        cluster.endpoint(0),
-        "has been compacted",
-    )
-    .await;
+    let request = RangeRequest { revision: old, ..single("k") };
+    assert!(client.range(request).await.unwrap_err().message().contains("compacted"));
+    fails(&format!("compact {current}"), cluster.endpoint(0), "has been compacted").await;
 }
 
 #[tokio::test]
 async fn defrag_outlasts_its_timeout_and_takes_one_member_at_a_time() {
     let slow = |cluster: &mut Cluster| {
-        cluster[1]
-            .environment
-            .insert("GOFAIL_FAILPOINTS", "defragBeforeRename=sleep(2500)".to_owned());
+        cluster[1].environment.insert("GOFAIL_FAILPOINTS", "defragBeforeRename=sleep(2500)".to_owned());
     };
     let cluster = three(&["--worker-threads=2"], slow).await;
     cluster.client(0).put("k", "v").await;
     // On a loaded machine, the short time limit can end a connection.
-    let attempt = async || {
-        shell(
-            "kelson defrag --cluster --command-timeout=2s 2>&1",
-            cluster.endpoint(0),
-        )
-        .ok()
-    };
+    let attempt =
+        async || shell("kelson defrag --cluster --command-timeout=2s 2>&1", cluster.endpoint(0)).ok();
     let printed = eventually("the defragmentation", attempt).await;
     let lines: Vec<_> = printed.lines().collect();
     assert_eq!(lines.len(), 6, "{printed}");
@@ -271,11 +211,7 @@ async fn defrag_outlasts_its_timeout_and_takes_one_member_at_a_time() {
         let url = pair[0].split(' ').nth(1).unwrap();
         assert_eq!(pair[0], format!("Defragmenting {url} ({number} of 3)"));
         let took = pair[1].strip_prefix(&format!("Finished defragmenting etcd member[{url}]. took "));
-        let is_long = took
-            .unwrap()
-            .trim_end_matches('s')
-            .parse()
-            .is_ok_and(|seconds: f64| seconds >= 2.5);
+        let is_long = took.unwrap().trim_end_matches('s').parse().is_ok_and(|seconds: f64| seconds >= 2.5);
         assert!(is_long || !url.ends_with(cluster.endpoint(1)), "{printed}");
     }
 }
@@ -287,10 +223,7 @@ async fn relay(
     marker: &'static [u8],
 ) -> (String, Arc<AtomicUsize>, tokio::task::JoinSet<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (address, count) = (
-        listener.local_addr().expect("bound").to_string(),
-        Arc::new(AtomicUsize::new(0)),
-    );
+    let (address, count) = (listener.local_addr().expect("bound").to_string(), Arc::new(AtomicUsize::new(0)));
     let (target, counted) = (endpoint.trim_start_matches("http://").to_owned(), count.clone());
     let serve = async move |mut client: TcpStream| {
         let mut member = TcpStream::connect(&target).await?;
@@ -377,22 +310,9 @@ async fn without_a_quorum_a_command_says_that_there_is_no_leader() {
 
     // What needs no quorum works, and the frozen endpoint leaves time for it.
     let both = format!("{},{endpoint}", cluster.endpoint(2));
-    assert_eq!(
-        succeeds_eventually("get k --consistency=s --command-timeout=2s", &both).await,
-        "k\nv\n"
-    );
-    assert!(
-        succeeds("endpoint status", endpoint)
-            .await
-            .contains("etcdserver: no leader")
-    );
-    assert_eq!(
-        succeeds("member list --consistency=s", endpoint)
-            .await
-            .lines()
-            .count(),
-        3
-    );
+    assert_eq!(succeeds_eventually("get k --consistency=s --command-timeout=2s", &both).await, "k\nv\n");
+    assert!(succeeds("endpoint status", endpoint).await.contains("etcdserver: no leader"));
+    assert_eq!(succeeds("member list --consistency=s", endpoint).await.lines().count(), 3);
 }
 
 #[tokio::test]
@@ -413,10 +333,7 @@ async fn keep_alive_moves_to_another_member_and_ends_with_its_lease() {
     cluster.kill(follower);
     assert_eq!(keeping.line().await.as_ref(), Some(&renewed));
     succeeds_eventually(&format!("lease revoke {id:x}"), cluster.endpoint(other)).await;
-    let last = eventually("the end", async || {
-        keeping.line().await.filter(|line| *line != renewed)
-    })
-    .await;
+    let last = eventually("the end", async || keeping.line().await.filter(|line| *line != renewed)).await;
     assert_eq!(last, format!("lease {id:016x} expired or revoked."));
     assert_eq!(keeping.line().await, None);
     assert_eq!(keeping.close().await, (Some(0), String::new()));
@@ -434,10 +351,7 @@ async fn keep_alive_fails_after_a_ttl_without_a_renewal() {
     cluster.kill(0);
     while keeping.line().await.is_some() {}
     let (code, error) = keeping.close().await;
-    assert!(
-        code == Some(1) && error.contains("the lease may have expired"),
-        "{error}"
-    );
+    assert!(code == Some(1) && error.contains("the lease may have expired"), "{error}");
 }
 
 #[tokio::test]
@@ -448,16 +362,8 @@ async fn each_command_reads_its_own_lines_of_passwords() {
         kelson user add root; kelson user add app --interactive=false; kelson auth enable
         kelson user passwd root --user root; }
         kelson user get app --user 'app:two words'; kelson user list --user root:new";
-    assert!(
-        run(script)
-            .unwrap()
-            .ends_with("Password updated\nUser: app\nRoles:\napp\nroot\n")
-    );
-    assert!(
-        run("echo once | kelson user add x")
-            .unwrap_err()
-            .contains("--interactive=false")
-    );
+    assert!(run(script).unwrap().ends_with("Password updated\nUser: app\nRoles:\napp\nroot\n"));
+    assert!(run("echo once | kelson user add x").unwrap_err().contains("--interactive=false"));
     let empty = run("kelson user passwd root --interactive=false --user root:new < /dev/null");
     assert!(empty.unwrap_err().contains("the password is empty"));
 }
@@ -486,10 +392,7 @@ async fn no_message_has_a_password() {
     ] {
         let ended = kelson(line, cluster.endpoint(0)).await;
         let printed = ended.stdout + &ended.stderr;
-        assert!(
-            ended.code != Some(0) && !printed.contains("hunter2"),
-            "{line}: {printed}"
-        );
+        assert!(ended.code != Some(0) && !printed.contains("hunter2"), "{line}: {printed}");
     }
 }
 
@@ -543,16 +446,10 @@ async fn fields_are_printed_and_only_the_endpoint_commands_read_etcdctl_cluster(
     let endpoint = cluster.endpoint(0);
     let id = cluster.client(0).member_id().await;
     for (line, field) in [
-        (
-            "endpoint status",
-            format!("\"MemberID\" : {id}\n\"Revision\" : 1\n"),
-        ),
+        ("endpoint status", format!("\"MemberID\" : {id}\n\"Revision\" : 1\n")),
         ("endpoint health", "\"Health\" : true\n".to_owned()),
         ("endpoint hashkv", "\"HashRevision\" : 1\n\n".to_owned()),
-        (
-            "member list --hex",
-            format!("\"ID\" : {id:x}\n\"Name\" : \"m0\"\n"),
-        ),
+        ("member list --hex", format!("\"ID\" : {id:x}\n\"Name\" : \"m0\"\n")),
         ("lease grant 600", "\"TTL\" : 600\n".to_owned()),
         ("role add r", "\"RaftTerm\" : ".to_owned()),
         ("role list", "\"Roles\" : \"r\"\n".to_owned()),
@@ -560,11 +457,7 @@ async fn fields_are_printed_and_only_the_endpoint_commands_read_etcdctl_cluster(
         let output = succeeds_eventually(&format!("{line} -w fields"), endpoint).await;
         assert!(output.contains(&field), "{line}: {output}");
     }
-    for (line, lines) in [
-        ("endpoint status", 3),
-        ("endpoint status --cluster=false", 1),
-        ("defrag", 1),
-    ] {
+    for (line, lines) in [("endpoint status", 3), ("endpoint status --cluster=false", 1), ("defrag", 1)] {
         let output = shell(&format!("export ETCDCTL_CLUSTER=true; kelson {line}"), endpoint).unwrap();
         assert_eq!(output.lines().count(), lines, "{line}: {output}");
     }

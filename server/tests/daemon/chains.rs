@@ -82,11 +82,7 @@ struct Cases {
 impl Cases {
     fn none() -> Self {
         let root = Certificate::root("root", sound);
-        Self {
-            bundle: vec![root.clone()],
-            root,
-            chains: Vec::new(),
-        }
+        Self { bundle: vec![root.clone()], root, chains: Vec::new() }
     }
 
     fn all(place: Place) -> Self {
@@ -117,48 +113,29 @@ impl Cases {
         self.add_root("expired root", expired, false);
         self.add_root("root not yet valid", not_yet_valid, false);
         let old = self.add_root("expired root, then its renewal", expired, true);
-        self.bundle
-            .push(old.reissued(|params| params.not_after = date_time_ymd(4000, 1, 1)));
+        self.bundle.push(old.reissued(|params| params.not_after = date_time_ymd(4000, 1, 1)));
         let new = self.add_root("renewed root, then its expired copy", sound, true);
         self.bundle.push(new.reissued(expired));
         let name = "expired root whose name a valid root has";
         self.add_root(name, expired, false);
         self.bundle.push(Certificate::root(name, sound));
 
-        self.add_root(
-            "root with CA:FALSE",
-            |params| params.is_ca = IsCa::ExplicitNoCa,
-            false,
-        );
-        self.add_root(
-            "root without basic constraints",
-            |params| params.is_ca = IsCa::NoCa,
-            false,
-        );
+        self.add_root("root with CA:FALSE", |params| params.is_ca = IsCa::ExplicitNoCa, false);
+        self.add_root("root without basic constraints", |params| params.is_ca = IsCa::NoCa, false);
         self.add_root("root without keyCertSign", no_cert_sign, false);
         self.add_root("root without key usage", |params| params.key_usages.clear(), true);
         self.add_root("root for any purpose", purpose(Any), true);
         self.add_root("root for clients", purpose(ClientAuth), place != Place::Dialling);
         self.add_root("root for servers", purpose(ServerAuth), place == Place::Dialling);
         self.add_root("root with an unknown extension", unknown_extension(false), true);
-        self.add_root(
-            "root with an unknown critical extension",
-            unknown_extension(true),
-            false,
-        );
-        self.add_root(
-            "root with a serial number that another CA revoked",
-            serial(REVOKED[1]),
-            true,
-        );
+        self.add_root("root with an unknown critical extension", unknown_extension(true), false);
+        self.add_root("root with a serial number that another CA revoked", serial(REVOKED[1]), true);
 
         let one = self.add_root("root with path length 1", path_length(1), true);
         let first = one.intermediate("first", sound);
         let second = first.intermediate("second", sound);
-        self.chains
-            .push(("within the path length", first.leaf(sound), true));
-        self.chains
-            .push(("beyond the path length", second.leaf(sound), false));
+        self.chains.push(("within the path length", first.leaf(sound), true));
+        self.chains.push(("beyond the path length", second.leaf(sound), false));
     }
 
     fn add_intermediates(&mut self) {
@@ -168,32 +145,15 @@ impl Cases {
         let trusted_revoked = root.intermediate("trusted and revoked", serial(REVOKED[1]));
         let issuers = [
             ("sound intermediate", root.intermediate("sound", sound), true),
-            (
-                "expired intermediate",
-                root.intermediate("expired", expired),
-                false,
-            ),
-            (
-                "intermediate without keyCertSign",
-                root.intermediate("no signing", no_cert_sign),
-                false,
-            ),
-            (
-                "intermediate below a revoked one",
-                revoked.intermediate("below", sound),
-                false,
-            ),
+            ("expired intermediate", root.intermediate("expired", expired), false),
+            ("intermediate without keyCertSign", root.intermediate("no signing", no_cert_sign), false),
+            ("intermediate below a revoked one", revoked.intermediate("below", sound), false),
             ("revoked intermediate", revoked, false),
         ];
-        self.chains
-            .extend(issuers.map(|(name, issuer, accepted)| (name, issuer.leaf(sound), accepted)));
+        self.chains.extend(issuers.map(|(name, issuer, accepted)| (name, issuer.leaf(sound), accepted)));
         self.chains.extend([
             ("intermediate in the bundle", trusted.leaf(sound).alone(), true),
-            (
-                "revoked intermediate in the bundle",
-                trusted_revoked.leaf(sound).alone(),
-                false,
-            ),
+            ("revoked intermediate in the bundle", trusted_revoked.leaf(sound).alone(), false),
         ]);
         self.bundle.extend([trusted, trusted_revoked]);
     }
@@ -212,11 +172,7 @@ impl Cases {
         self.chains.extend([
             ("expired leaf", root.leaf(expired), false),
             ("revoked leaf", root.leaf(serial(REVOKED[2])), false),
-            (
-                "unknown root",
-                Certificate::root("unknown", sound).leaf(sound),
-                false,
-            ),
+            ("unknown root", Certificate::root("unknown", sound).leaf(sound), false),
             ("self-signed leaf in the bundle", pinned.clone(), true),
             ("common name not allowed", other_name, is_client),
             ("last common name not allowed", two_names, is_client),
@@ -234,21 +190,9 @@ impl Cases {
             ("expired v1 leaf", v1(root.leaf(expired)), false),
             ("revoked v1 leaf", v1(root.leaf(serial(REVOKED[2]))), false),
             ("v1 leaf without its key", v1(root.leaf(sound)).stolen(), false),
-            (
-                "v1 leaf signed by another key",
-                root.leaf(sound).as_v1(Some(&impostor)),
-                false,
-            ),
-            (
-                "v1 leaf with its v3 signature",
-                root.leaf(sound).as_v1(None),
-                false,
-            ),
-            (
-                "v1 leaf as an issuer",
-                v1(root.intermediate("v1", sound)).leaf(sound),
-                false,
-            ),
+            ("v1 leaf signed by another key", root.leaf(sound).as_v1(Some(&impostor)), false),
+            ("v1 leaf with its v3 signature", root.leaf(sound).as_v1(None), false),
+            ("v1 leaf as an issuer", v1(root.intermediate("v1", sound)).leaf(sound), false),
         ]);
     }
 
@@ -260,20 +204,13 @@ impl Cases {
             expired(params);
         });
         let pinned = Certificate::root("absent", sound).leaf(sound);
-        let no_ca = |is_ca| {
-            root.intermediate("no CA", |params| params.is_ca = is_ca)
-                .leaf(sound)
-        };
+        let no_ca = |is_ca| root.intermediate("no CA", |params| params.is_ca = is_ca).leaf(sound);
         self.chains.extend([
             ("CA as a leaf", root.leaf(ca), true),
             ("CA as a leaf, signed by another key", impostor.leaf(ca), false),
             ("self-signed CA in the bundle", all_in_one.clone(), true),
             ("that CA without its key", all_in_one.clone().stolen(), false),
-            (
-                "self-signed CA of the same name",
-                Certificate::self_signed_leaf(ca),
-                false,
-            ),
+            ("self-signed CA of the same name", Certificate::self_signed_leaf(ca), false),
             ("expired self-signed CA in the bundle", outdated.clone(), false),
             ("leaf in the bundle without its CA", pinned.clone(), true),
             ("issued by a leaf in the bundle", pinned.leaf(sound), false),
@@ -295,45 +232,25 @@ impl Cases {
         self.chains.extend([
             ("leaf since 1969", root.leaf(since(1969)), true),
             ("leaf since the year 1", root.leaf(since(1)), true),
-            (
-                "intermediate since 1900",
-                root.intermediate("old", since(1900)).leaf(sound),
-                true,
-            ),
+            ("intermediate since 1900", root.intermediate("old", since(1900)).leaf(sound), true),
             ("leaf until 1969", ended, false),
         ]);
     }
 
     fn add_string_types(&mut self, place: Place) {
-        let with = |kind, value| {
-            self.root
-                .leaf(|params| params.distinguished_name.push(kind, value))
-        };
-        let bmp = |name: &str| {
-            with(
-                DnType::CommonName,
-                DnValue::BmpString(name.try_into().expect("UCS-2")),
-            )
-        };
+        let with = |kind, value| self.root.leaf(|params| params.distinguished_name.push(kind, value));
+        let bmp = |name: &str| with(DnType::CommonName, DnValue::BmpString(name.try_into().expect("UCS-2")));
         let teletex = DnValue::TeletexString(LEAF_NAME.try_into().expect("ASCII"));
         let universal = DnValue::UniversalString("unit".try_into().expect("UCS-4"));
         let chains = [
             ("allowed name as a BMPString", bmp(LEAF_NAME), true),
-            (
-                "allowed name as a T61String",
-                with(DnType::CommonName, teletex),
-                true,
-            ),
+            ("allowed name as a T61String", with(DnType::CommonName, teletex), true),
             (
                 "BMPString with the bytes of the allowed name",
                 bmp("\u{6d65}\u{6d62}\u{6572}"),
                 place == Place::ClientListener,
             ),
-            (
-                "UniversalString",
-                with(DnType::OrganizationalUnitName, universal),
-                false,
-            ),
+            ("UniversalString", with(DnType::OrganizationalUnitName, universal), false),
         ];
         self.chains.extend(chains);
     }
@@ -349,31 +266,11 @@ impl Cases {
             issuer.leaf(|params| params.subject_alt_names.push(uri))
         };
         self.chains.extend([
-            (
-                "URI that the root permits",
-                leaf(&root, "spiffe://a.test/x"),
-                true,
-            ),
-            (
-                "URI outside the root's",
-                leaf(&root.intermediate("free", sound), "spiffe://b.test/x"),
-                false,
-            ),
-            (
-                "URI that the intermediate permits",
-                leaf(&only, "spiffe://a.test/x"),
-                true,
-            ),
-            (
-                "URI outside the intermediate's",
-                leaf(&only, "spiffe://b.test/x"),
-                false,
-            ),
-            (
-                "URI that is not excluded",
-                leaf(&except, "spiffe://b.test/x"),
-                true,
-            ),
+            ("URI that the root permits", leaf(&root, "spiffe://a.test/x"), true),
+            ("URI outside the root's", leaf(&root.intermediate("free", sound), "spiffe://b.test/x"), false),
+            ("URI that the intermediate permits", leaf(&only, "spiffe://a.test/x"), true),
+            ("URI outside the intermediate's", leaf(&only, "spiffe://b.test/x"), false),
+            ("URI that is not excluded", leaf(&except, "spiffe://b.test/x"), true),
             ("URI that is excluded", leaf(&except, "spiffe://a.test/x"), false),
             ("URI without a host", leaf(&except, "urn:x"), false),
         ]);
@@ -394,49 +291,27 @@ impl Cases {
         let named = |name: &'static str| {
             constrained.leaf(|params| {
                 ca(params);
-                params
-                    .subject_alt_names
-                    .push(rcgen::SanType::DnsName(name.try_into().expect("a name")));
+                params.subject_alt_names.push(rcgen::SanType::DnsName(name.try_into().expect("a name")));
             })
         };
         self.chains.extend([
             ("leaf for any purpose", root.leaf(purpose(Any)), true),
-            (
-                "leaf for clients",
-                root.leaf(purpose(ClientAuth)),
-                place != Place::Dialling,
-            ),
+            ("leaf for clients", root.leaf(purpose(ClientAuth)), place != Place::Dialling),
             ("leaf for signing code", root.leaf(purpose(CodeSigning)), false),
-            (
-                "intermediate for any purpose",
-                root.intermediate("any", purpose(Any)).leaf(sound),
-                true,
-            ),
+            ("intermediate for any purpose", root.intermediate("any", purpose(Any)).leaf(sound), true),
             (
                 "any purpose below a narrow one",
                 root.intermediate("code", purpose(CodeSigning)).leaf(purpose(Any)),
                 false,
             ),
-            (
-                "critical policies",
-                root.intermediate("policies", any_policy()).leaf(any_policy()),
-                true,
-            ),
-            (
-                "inhibitAnyPolicy",
-                root.intermediate("inhibiting", inhibit_any_policy).leaf(sound),
-                true,
-            ),
+            ("critical policies", root.intermediate("policies", any_policy()).leaf(any_policy()), true),
+            ("inhibitAnyPolicy", root.intermediate("inhibiting", inhibit_any_policy).leaf(sound), true),
             (
                 "a required policy is missing",
                 root.intermediate("requiring", explicit_policy).leaf(sound),
                 false,
             ),
-            (
-                "leaf with an unknown critical extension",
-                root.leaf(unknown_extension(true)),
-                false,
-            ),
+            ("leaf with an unknown critical extension", root.leaf(unknown_extension(true)), false),
             ("within the name constraints", named("a.inside.test"), true),
             ("outside the name constraints", named("outside.test"), false),
         ]);
@@ -473,12 +348,7 @@ impl Member {
         use_https(&mut flags, "client-urls=");
         use_https(&mut flags, "peer-urls=");
         for prefix in ["", "peer-"] {
-            flags.extend(tls_flags(
-                scratch.path(),
-                prefix,
-                &cases.root.leaf(sound),
-                &cases.bundle,
-            ));
+            flags.extend(tls_flags(scratch.path(), prefix, &cases.root.leaf(sound), &cases.bundle));
         }
         let peer = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let mut cluster = format!("--initial-cluster=m=https://127.0.0.1:{}", ports.peer);
@@ -498,15 +368,7 @@ impl Member {
         if place != Place::Dialling {
             healthy(ports.metrics).await;
         }
-        Self {
-            daemon,
-            ports,
-            place,
-            root: cases.root.clone(),
-            crl,
-            peer,
-            scratch,
-        }
+        Self { daemon, ports, place, root: cases.root.clone(), crl, peer, scratch }
     }
 
     fn presenter(&self, leaf: &Certificate) -> Presenter {
@@ -551,12 +413,7 @@ impl Member {
 /// An empty hello frame of the peer protocol. A member responds to it with a refusal.
 pub fn hello() -> Vec<u8> {
     let kind = [1];
-    [
-        &1u32.to_le_bytes()[..],
-        &crc32fast::hash(&kind).to_le_bytes(),
-        &kind,
-    ]
-    .concat()
+    [&1u32.to_le_bytes()[..], &crc32fast::hash(&kind).to_le_bytes(), &kind].concat()
 }
 
 /// Sends `request` under TLS and returns the first byte of the response.
@@ -575,10 +432,7 @@ async fn check_all_chains(place: Place) -> Member {
     for (name, leaf, expected) in &cases.chains {
         let accepted = member.accepts(&member.presenter(leaf)).await;
         if accepted != *expected {
-            wrong.push(format!(
-                "{name}: {}",
-                if accepted { "accepted" } else { "refused" }
-            ));
+            wrong.push(format!("{name}: {}", if accepted { "accepted" } else { "refused" }));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -650,11 +504,7 @@ async fn a_ca_is_replaced_without_a_restart() {
         let (cases, next) = (Cases::none(), Certificate::root("next", sound));
         let mut member = Member::start(&cases, place).await;
         let [old, new] = [&cases.root, &next].map(|root| member.presenter(&root.leaf(sound)));
-        let prefix = if place == Place::ClientListener {
-            ""
-        } else {
-            "peer-"
-        };
+        let prefix = if place == Place::ClientListener { "" } else { "peer-" };
         let bundle = member.scratch.path().join(format!("{prefix}trusted-ca-file"));
         assert!(!member.accepts(&new).await);
 
@@ -666,10 +516,7 @@ async fn a_ca_is_replaced_without_a_restart() {
         eventually("no trust in the old CA", async || !member.accepts(&old).await).await;
 
         replace(&bundle, "-----BEGIN CERTIFICATE-----\nAAAA");
-        eventually("trust in the previous bundle", async || {
-            member.accepts(&new).await
-        })
-        .await;
+        eventually("trust in the previous bundle", async || member.accepts(&new).await).await;
         let failure = "failed to reload the CA bundle; the previous one stays in use";
         // The bundle is read at a handshake, and a member dials again only when its connections have ended.
         let Member { daemon, peer, .. } = &mut member;
@@ -704,12 +551,7 @@ async fn ghsa_3wh4_j44w_pg92_the_revocation_list_applies_on_every_tls_listener()
     let mut flags = ports.flags(&scratch.path().join("data"));
     use_https(&mut flags, "-urls=");
     for prefix in ["", "peer-"] {
-        flags.extend(tls_flags(
-            scratch.path(),
-            prefix,
-            &root.leaf(sound),
-            std::slice::from_ref(&root),
-        ));
+        flags.extend(tls_flags(scratch.path(), prefix, &root.leaf(sound), std::slice::from_ref(&root)));
     }
     let (grpc, http, mixed) = (ports.client, more.client, more.metrics);
     flags.extend([
@@ -740,13 +582,8 @@ async fn ghsa_3wh4_j44w_pg92_the_revocation_list_applies_on_every_tls_listener()
     for (at, (endpoint, port, request)) in listeners.into_iter().enumerate() {
         exchange(port, &other, request).await.expect("not revoked");
         assert!(exchange(port, &revoked, request).await.is_err(), "listener {at}");
-        let line = daemon
-            .line(&format!("rejected connection on {endpoint} endpoint"))
-            .await;
-        assert_eq!(
-            line["error"], "transport: certificate serial 07 revoked",
-            "listener {at}"
-        );
+        let line = daemon.line(&format!("rejected connection on {endpoint} endpoint")).await;
+        assert_eq!(line["error"], "transport: certificate serial 07 revoked", "listener {at}");
     }
 }
 

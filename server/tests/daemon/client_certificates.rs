@@ -38,13 +38,7 @@ impl Site {
         let authority = Authority::new(scratch.path(), "ca");
         let mut daemon = Daemon::start(&secured(ports, &scratch.path().join("data"), &authority), &[]);
         daemon.line("serving client traffic securely").await;
-        Self {
-            daemon,
-            ports,
-            operator: authority.issue("operator"),
-            authority,
-            _scratch: scratch,
-        }
+        Self { daemon, ports, operator: authority.issue("operator"), authority, _scratch: scratch }
     }
 
     async fn connect(&self, pair: &Pair) -> Channel {
@@ -69,10 +63,7 @@ impl Site {
     async fn advice(&self) -> Vec<String> {
         let doctor = self.kelson(&["doctor"], &self.operator).await;
         assert!(doctor.stdout.contains("Checked "), "{}", doctor.stderr);
-        let lines = doctor
-            .stdout
-            .lines()
-            .filter(|line| line.contains("certificate of client"));
+        let lines = doctor.stdout.lines().filter(|line| line.contains("certificate of client"));
         lines.map(str::to_owned).collect()
     }
 }
@@ -80,16 +71,10 @@ impl Site {
 #[tokio::test]
 async fn a_certificate_near_its_end_is_named_until_its_client_reconnects_with_another() {
     let site = Site::start().await;
-    let old = site
-        .authority
-        .issue_with("kube-apiserver-etcd-client", valid(-345, 20));
+    let old = site.authority.issue_with("kube-apiserver-etcd-client", valid(-345, 20));
     let connections = [site.connect(&old).await, site.connect(&old).await];
-    let _renewed_by_a_program = site
-        .connect(&site.authority.issue_with("pod", valid(-80, 10)))
-        .await;
-    let _far_from_its_end = site
-        .connect(&site.authority.issue_with("new", valid(-1, 365)))
-        .await;
+    let _renewed_by_a_program = site.connect(&site.authority.issue_with("pod", valid(-80, 10))).await;
+    let _far_from_its_end = site.connect(&site.authority.issue_with("new", valid(-1, 365))).await;
 
     let advice = site.advice().await;
     let start = "advice  The certificate of client \"kube-apiserver-etcd-client\" at 127.0.0.1 expires in 19 days (connected to ";
@@ -99,26 +84,16 @@ async fn a_certificate_near_its_end_is_named_until_its_client_reconnects_with_an
         (expiry - OffsetDateTime::now_utc().unix_timestamp()) / 86_400
     };
     assert_eq!(days_left().await, 19);
-    assert!(
-        !get(site.ports.metrics, "/metrics")
-            .await
-            .1
-            .contains("kube-apiserver")
-    );
+    assert!(!get(site.ports.metrics, "/metrics").await.1.contains("kube-apiserver"));
 
     // A nightly job counts although it has left.
     drop(connections);
     eventually("the end of the connections", async || {
-        site.advice()
-            .await
-            .concat()
-            .ends_with("(connected within the last day).")
+        site.advice().await.concat().ends_with("(connected within the last day).")
     })
     .await;
 
-    let renewed = site
-        .authority
-        .issue_with("kube-apiserver-etcd-client", valid(-1, 400));
+    let renewed = site.authority.issue_with("kube-apiserver-etcd-client", valid(-1, 400));
     let _connection = site.connect(&renewed).await;
     assert_eq!(site.advice().await, [""; 0]);
     assert_eq!(days_left().await, 364);
@@ -135,28 +110,12 @@ async fn a_certificate_outside_its_dates_is_named_by_the_log_and_by_the_command(
         }
     };
     for (name, year, logged_name, logged, printed) in [
-        (
-            "old\x1b",
-            2020,
-            r"old\x1b",
-            "until 2020-12-31 00:00:00 UTC",
-            "expired on 2020-12-31",
-        ),
-        (
-            "early",
-            2200,
-            "early",
-            "from 2200-01-01 00:00:00 UTC",
-            "is not valid before 2200-01-01",
-        ),
+        ("old\x1b", 2020, r"old\x1b", "until 2020-12-31 00:00:00 UTC", "expired on 2020-12-31"),
+        ("early", 2200, "early", "from 2200-01-01 00:00:00 UTC", "is not valid before 2200-01-01"),
     ] {
         let pair = site.authority.issue_with(name, in_year(year));
         let ended = site.kelson(&["get", "key"], &pair).await;
-        assert!(
-            ended.code == Some(1) && ended.stderr.contains(printed),
-            "{}",
-            ended.stderr
-        );
+        assert!(ended.code == Some(1) && ended.stderr.contains(printed), "{}", ended.stderr);
         assert!(!ended.stderr.contains('\x1b'));
         // The command may have tried more than once.
         let line = loop {
@@ -171,9 +130,6 @@ async fn a_certificate_outside_its_dates_is_named_by_the_log_and_by_the_command(
 
     site.authority.issue_with("server", in_year(2020));
     let error = site.kelson(&["get", "key"], &site.operator).await.stderr;
-    assert!(
-        error.contains("certificate expired: it was valid until 2020-12-31"),
-        "{error}"
-    );
+    assert!(error.contains("certificate expired: it was valid until 2020-12-31"), "{error}");
     site.daemon.stop().await;
 }

@@ -14,16 +14,8 @@ async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {
         &["/usr/local/bin/etcd", "--version"],
     ] {
         let ended = run(arguments, &[]).await;
-        assert_eq!(
-            (ended.code, ended.stderr.as_str()),
-            (Some(0), ""),
-            "{arguments:?}"
-        );
-        let lines: Vec<_> = ended
-            .stdout
-            .lines()
-            .filter_map(|line| line.split_once(": "))
-            .collect();
+        assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""), "{arguments:?}");
+        let lines: Vec<_> = ended.stdout.lines().filter_map(|line| line.split_once(": ")).collect();
         let [
             ("etcd Version", "3.7.1"),
             ("Git SHA", _),
@@ -35,11 +27,7 @@ async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {
         else {
             panic!("{arguments:?}: {}", ended.stdout);
         };
-        let build = if cfg!(debug_assertions) {
-            "unoptimized"
-        } else {
-            "release"
-        };
+        let build = if cfg!(debug_assertions) { "unoptimized" } else { "release" };
         assert_eq!(compiler, format!("none (Rust, {build} build)"));
         assert_eq!(commit, kelson_member::base::version::KELSON_COMMIT);
     }
@@ -54,10 +42,7 @@ async fn help_describes_the_server_or_a_command() {
         (&["help", "certs", "renew"], "Usage: kelson certs renew DIR"),
         (&["help", "flags"], "--initial-cluster-token"),
         (&["help"], "  reset-root-password     Set a new password"),
-        (
-            &["help", "member", "remove"],
-            "Usage: kelson member remove MEMBER",
-        ),
+        (&["help", "member", "remove"], "Usage: kelson member remove MEMBER"),
         (&["role", "list", "--help"], "List the roles."),
         (&["archive", "help"], "  put-back"),
         (&["doctor", "-h"], "ETCDCTL_DIAL_TIMEOUT"),
@@ -94,10 +79,7 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         (&["certs", "unrevoke"], "unknown command \"unrevoke\"; see"),
         (&["stray"], "unknown command \"stray\"; see"),
         (&["txn"], "`etcdctl txn` does that"),
-        (
-            &["put", "k", "-5"],
-            "-5 (put -- before operands that begin with a dash",
-        ),
+        (&["put", "k", "-5"], "-5 (put -- before operands that begin with a dash"),
         (&["member", "add", "m4"], "--peer-urls is required"),
         (&["user", "list", "-w", "table"], "expected one of simple, json"),
         (&["user", "g", "app"], "unknown command \"g\""),
@@ -110,60 +92,32 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         (&["get", "a", "b", "--prefix"], "--prefix takes no RANGE_END"),
         (&["get", "a", "--limit=x"], "expected a whole number, such as 10"),
         (&["del", "a", "b", "c"], "at most the end of a range"),
-        (
-            &["user", "add", "a", "--no-password", "--new-user-password=p"],
-            "exclude each other",
-        ),
+        (&["user", "add", "a", "--no-password", "--new-user-password=p"], "exclude each other"),
         (&["put", "a"], "standard input is empty"),
         (&["put", "a", "--user=root"], "both the value and the password"),
         (&["put", "a", "b", "--lease=x"], "expected a hexadecimal id"),
         (&["watch", "a", "--", "echo"], "`etcdctl watch` does that"),
         (&["completion", "csh"], "expected one of bash, zsh, fish"),
         (&["doctor", "--endpoint=x"], "(did you mean --endpoints?)"),
-        (
-            &["snapshot", "stauts"],
-            "kelson snapshot: unknown command \"stauts\" (did you mean status?)",
-        ),
-        (
-            &["--endpoints", "a:1", "membr", "list"],
-            "unknown command \"membr\" (did you mean member?)",
-        ),
+        (&["snapshot", "stauts"], "kelson snapshot: unknown command \"stauts\" (did you mean status?)"),
+        (&["--endpoints", "a:1", "membr", "list"], "unknown command \"membr\" (did you mean member?)"),
         (&["-wjson", "stray"], "unknown command \"stray\""),
-        (
-            &["--user", "root", "secret", "get", "k"],
-            "kelson: unknown command after the flags; see",
-        ),
+        (&["--user", "root", "secret", "get", "k"], "kelson: unknown command after the flags; see"),
         (&["--endpoints=a:1", "lock", "name"], "`etcdctl lock` does that"),
-        (
-            &["status", "--user", "root", "secret"],
-            "kelson status: it takes only flags; see",
-        ),
+        (&["status", "--user", "root", "secret"], "kelson status: it takes only flags; see"),
         (&["shrink"], "--peer-urls is required"),
         (&["status", "--port=1"], "--port needs --serve"),
         (&["dev", "--listen=everywhere"], "invalid value"),
         (&["help", "bogus"], "unknown command \"bogus\""),
-        (
-            &["db-hash", "--datadir=x"],
-            "(did you mean --data-dir?); see 'kelson help db-hash'",
-        ),
-        (
-            &["snapshot", "restore", "f", "--nmae=x"],
-            "(did you mean --name?)",
-        ),
-        (
-            &["dev", "--member=3"],
-            "(did you mean --members?); see 'kelson help dev'",
-        ),
+        (&["db-hash", "--datadir=x"], "(did you mean --data-dir?); see 'kelson help db-hash'"),
+        (&["snapshot", "restore", "f", "--nmae=x"], "(did you mean --name?)"),
+        (&["dev", "--member=3"], "(did you mean --members?); see 'kelson help dev'"),
         (&["dev", "--members=0"], "from 1 to 9"),
         (&["dev", "--members=2", "--port=65536"], "invalid value \"65536\""),
         (&["dev", "--", "--data-dir=x"], "--data-dir cannot be set"),
     ] {
         let ended = run(arguments, &[]).await;
-        assert_eq!(
-            (ended.code, ended.stdout.as_str()),
-            (Some(2), ""),
-            "{arguments:?}"
-        );
+        assert_eq!((ended.code, ended.stdout.as_str()), (Some(2), ""), "{arguments:?}");
         assert_eq!(ended.stderr.lines().count(), 1, "{}", ended.stderr);
         assert!(ended.stderr.contains(words), "{}", ended.stderr);
     }
@@ -173,21 +127,8 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
 async fn the_dial_timeout_ends_a_handshake_that_gets_no_response() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("--endpoints=https://{}", silent.local_addr().unwrap());
-    let ended = run(
-        &[
-            "status",
-            &endpoint,
-            "--insecure-skip-tls-verify",
-            "--dial-timeout=50ms",
-        ],
-        &[],
-    )
-    .await;
-    assert!(
-        ended.stderr.contains("no connection within 50ms"),
-        "{}",
-        ended.stderr
-    );
+    let ended = run(&["status", &endpoint, "--insecure-skip-tls-verify", "--dial-timeout=50ms"], &[]).await;
+    assert!(ended.stderr.contains("no connection within 50ms"), "{}", ended.stderr);
 }
 
 #[tokio::test]
@@ -196,11 +137,7 @@ async fn the_entrypoint_runs_etcdctl_if_the_image_has_it() {
     let path = [("PATH", image.path().to_str().unwrap())];
     let missing = run(&["etcdctl", "-c", "echo ran"], &path).await;
     assert_eq!(missing.code, Some(127));
-    assert!(
-        missing.stderr.contains("not part of Kelson"),
-        "{}",
-        missing.stderr
-    );
+    assert!(missing.stderr.contains("not part of Kelson"), "{}", missing.stderr);
     std::os::unix::fs::symlink("/bin/sh", image.path().join("etcdctl")).unwrap();
     assert_eq!(run(&["etcdctl", "-c", "echo ran"], &path).await.stdout, "ran\n");
 }
@@ -208,27 +145,11 @@ async fn the_entrypoint_runs_etcdctl_if_the_image_has_it() {
 #[tokio::test]
 async fn refused_settings_are_a_warning_as_in_etcd() {
     for (arguments, environment, words) in [
-        (
-            &["--name=a", "stray"][..],
-            &[][..],
-            "\"stray\" is not a valid flag",
-        ),
+        (&["--name=a", "stray"][..], &[][..], "\"stray\" is not a valid flag"),
         (&["--discovery-token=t"], &[], "--discovery-token"),
-        (
-            &["--self-heal", "--self-add"],
-            &[],
-            "--self-add needs --peer-trusted-ca-file",
-        ),
-        (
-            &["--heartbeat-interval=0"],
-            &[],
-            "--heartbeat-interval must be >0 (set to 0ms)",
-        ),
-        (
-            &[],
-            &[("ETCD_SNAPSHOT_COUNT", "x")],
-            "invalid value \"x\" for ETCD_SNAPSHOT_COUNT: parse error",
-        ),
+        (&["--self-heal", "--self-add"], &[], "--self-add needs --peer-trusted-ca-file"),
+        (&["--heartbeat-interval=0"], &[], "--heartbeat-interval must be >0 (set to 0ms)"),
+        (&[], &[("ETCD_SNAPSHOT_COUNT", "x")], "invalid value \"x\" for ETCD_SNAPSHOT_COUNT: parse error"),
     ] {
         let ended = run(arguments, environment).await;
         assert_eq!(ended.code, Some(1), "{arguments:?}");
@@ -264,24 +185,15 @@ fn only_a_build_with_the_mutants_feature_has_mutants() {
 async fn an_inline_comment_in_a_variable_is_reported_and_stays_in_the_value() {
     const WARNING: &str = "seems to end with a comment";
     let refused = run(&[], &[("ETCD_SNAPSHOT_COUNT", "5 # few")]).await;
-    assert!(
-        refused.code == Some(1) && refused.stderr.contains(WARNING),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.code == Some(1) && refused.stderr.contains(WARNING), "{}", refused.stderr);
 
     let scratch = tempfile::tempdir().unwrap();
     let wal = scratch.path().join("wal # the fast disk");
-    let variables = [
-        ("ETCD_WAL_DIR", wal.clone()),
-        ("ETCD_INITIAL_CLUSTER_TOKEN", "a#1".into()),
-    ];
+    let variables = [("ETCD_WAL_DIR", wal.clone()), ("ETCD_INITIAL_CLUSTER_TOKEN", "a#1".into())];
     let mut daemon = Daemon::start(&Ports::free().flags(&scratch.path().join("data")), &variables);
     daemon.line("ready to serve client requests").await;
     let lines = daemon.stop().await;
-    let warnings = lines
-        .iter()
-        .filter(|line| line["msg"].as_str().unwrap().contains(WARNING));
+    let warnings = lines.iter().filter(|line| line["msg"].as_str().unwrap().contains(WARNING));
     let names = Vec::from_iter(warnings.map(|line| &line["environment-variable"]));
     assert_eq!(names, ["ETCD_WAL_DIR"]);
     assert!(wal.is_dir());
@@ -294,11 +206,7 @@ async fn a_comment_that_hides_the_data_is_refused() {
     std::fs::create_dir_all(data.join("member")).unwrap();
     let path = format!("{} # the fast disk", data.display());
     let refused = run(&[], &[("ETCD_DATA_DIR", &path)]).await;
-    assert!(
-        refused.code == Some(1) && refused.stderr.contains("move the comment"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.code == Some(1) && refused.stderr.contains("move the comment"), "{}", refused.stderr);
 
     // A member that has run with that path keeps running.
     std::fs::create_dir_all(format!("{path}/member")).unwrap();

@@ -28,15 +28,8 @@ impl Member {
         all.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let mut daemon = Daemon::start(&all, &[]);
         daemon.line("serving client traffic securely").await;
-        let member = Self {
-            authority,
-            ports,
-            _daemon: daemon,
-            _scratch: scratch,
-        };
-        Client::from(member.connect("anybody").await)
-            .enable_auth("")
-            .await;
+        let member = Self { authority, ports, _daemon: daemon, _scratch: scratch };
+        Client::from(member.connect("anybody").await).enable_auth("").await;
         member
     }
 
@@ -58,10 +51,7 @@ async fn the_common_name_is_the_user_unless_a_token_or_a_gateway_speaks() {
         ("token", "etcdserver: invalid auth token"),
         ("grpcgateway-accept", "etcdserver: user name is empty"),
     ] {
-        let mut request = tonic::Request::new(pb::RangeRequest {
-            key: "k".into(),
-            ..Default::default()
-        });
+        let mut request = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
         request.metadata_mut().insert(header, "any".parse().unwrap());
         let refusal = KvClient::new(root.clone()).range(request).await.unwrap_err();
         assert_eq!(refusal.message(), error);
@@ -74,24 +64,13 @@ async fn a_new_password_leaves_the_watchers_of_a_certificate_alone() {
     let root = member.connect("root").await;
     let mut auth = AuthClient::new(root.clone());
     let (name, password) = ("apiserver".to_owned(), "old".to_owned());
-    let add = pb::AuthUserAddRequest {
-        name: name.clone(),
-        password,
-        ..Default::default()
-    };
+    let add = pb::AuthUserAddRequest { name: name.clone(), password, ..Default::default() };
     auth.user_add(add).await.unwrap();
-    let grant = pb::AuthUserGrantRoleRequest {
-        user: name.clone(),
-        role: "root".to_owned(),
-    };
+    let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: "root".to_owned() };
     auth.user_grant_role(grant).await.unwrap();
     let mut watch = Watching::open(&Client::from(member.connect(&name).await));
     watch.created(on_key("k")).await;
-    let change = pb::AuthUserChangePasswordRequest {
-        name,
-        password: "new".to_owned(),
-        ..Default::default()
-    };
+    let change = pb::AuthUserChangePasswordRequest { name, password: "new".to_owned(), ..Default::default() };
     auth.user_change_password(change).await.unwrap();
     put(&root, "k".into()).await.unwrap();
     assert_eq!(watch.next().await.events.len(), 1);
@@ -107,9 +86,7 @@ async fn a_bmp_string_is_the_name_that_it_spells() {
         let change =
             |params: &mut rcgen::CertificateParams| params.distinguished_name.push(DnType::CommonName, name);
         let pair = member.authority.issue_with("bmp", change);
-        channel(member.ports.client, connector(&member.authority, Some(&pair)))
-            .await
-            .unwrap()
+        channel(member.ports.client, connector(&member.authority, Some(&pair))).await.unwrap()
     };
     put(&connect("root").await, "k".into()).await.unwrap();
     // Its bytes are those of "root" in ASCII.
@@ -122,8 +99,7 @@ async fn a_bmp_string_is_the_name_that_it_spells() {
     assert_eq!(refusal.message(), "etcdserver: user name not found");
     eventually("that refusal as a denial in the audit log", async || {
         let log = std::fs::read_to_string(&audit).unwrap();
-        log.lines()
-            .any(|line| line.contains("UserGet") && line.contains(r#""decision":"denied""#))
+        log.lines().any(|line| line.contains("UserGet") && line.contains(r#""decision":"denied""#))
     })
     .await;
 }
@@ -142,23 +118,13 @@ async fn cve_2018_16886_the_gateway_never_acts_under_a_certificates_name() {
     let mut auth = AuthClient::new(member.connect("root").await);
     let (name, password) = ("server".to_owned(), "password".to_owned());
     let (user, role) = (name.clone(), "root".to_owned());
-    auth.user_add(pb::AuthUserAddRequest {
-        name,
-        password,
-        ..Default::default()
-    })
-    .await
-    .unwrap();
-    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
-        .await
-        .unwrap();
+    auth.user_add(pb::AuthUserAddRequest { name, password, ..Default::default() }).await.unwrap();
+    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user, role }).await.unwrap();
 
     let pair = member.authority.issue("root");
     let mut config = (**connector(&member.authority, Some(&pair)).config()).clone();
     config.alpn_protocols.clear();
-    let mut stream = shake_hands(member.ports.client, &std::sync::Arc::new(config).into())
-        .await
-        .unwrap();
+    let mut stream = shake_hands(member.ports.client, &std::sync::Arc::new(config).into()).await.unwrap();
     let request = "POST /v3/kv/put HTTP/1.1\r\nhost: m\r\nconnection: close\r\ncontent-length: 14\r\n\r\n{\"key\":\"aw==\"}";
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();

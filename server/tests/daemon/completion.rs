@@ -24,21 +24,10 @@ fn check(shell: &str, script: &str) {
         return skip(shell);
     }
     for (line, offered, not_offered) in CASES {
-        let printed = outcome(
-            command(shell)
-                .args(["-c", script])
-                .env("KELSON", KELSON)
-                .env("LINE", line),
-        );
+        let printed = outcome(command(shell).args(["-c", script]).env("KELSON", KELSON).env("LINE", line));
         let printed = printed.expect("the script works");
-        let words: Vec<_> = printed
-            .lines()
-            .filter_map(|line| line.split(['\t', ':']).next())
-            .collect();
-        assert!(
-            words.contains(&offered) && !words.contains(&not_offered),
-            "{shell}: {line}: {printed}"
-        );
+        let words: Vec<_> = printed.lines().filter_map(|line| line.split(['\t', ':']).next()).collect();
+        assert!(words.contains(&offered) && !words.contains(&not_offered), "{shell}: {line}: {printed}");
     }
 }
 
@@ -59,8 +48,5 @@ fn zsh_completes_commands_and_flags() {
 
 #[test]
 fn fish_completes_commands_and_flags() {
-    check(
-        "fish",
-        "function kelson; end; $KELSON completion fish | source; complete -C $LINE",
-    );
+    check("fish", "function kelson; end; $KELSON completion fish | source; complete -C $LINE");
 }

@@ -36,22 +36,13 @@ async fn a_file_written_for_etcd_starts_a_member_and_rotates_its_log() {
     assert_eq!(started["name"], "007");
     assert_eq!(started["quota-backend-bytes"], 8_u64 << 30);
     let overridden = format!("data-dir: {directory}/of-the-file (configuration file)");
-    assert!(
-        daemon
-            .seen
-            .iter()
-            .any(|line| line["level"] == "warn" && line["setting"] == overridden)
-    );
+    assert!(daemon.seen.iter().any(|line| line["level"] == "warn" && line["setting"] == overridden));
     daemon.line("ready to serve client requests").await;
     assert!(scratch.path().join("of-the-unit/member").exists());
 
     eventually("one old log, compressed", async || {
-        let names = fs::read_dir(scratch.path())
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name());
-        let old: Vec<_> = names
-            .filter(|name| name.to_string_lossy().starts_with("member-"))
-            .collect();
+        let names = fs::read_dir(scratch.path()).unwrap().map(|entry| entry.unwrap().file_name());
+        let old: Vec<_> = names.filter(|name| name.to_string_lossy().starts_with("member-")).collect();
         matches!(&old[..], [name] if name.to_string_lossy().ends_with(".log.gz"))
     })
     .await;
@@ -80,22 +71,14 @@ fn the_systemd_units_name_and_data_directory_yield_to_a_configuration_file() {
     let deployed = |name: &str| format!("{}/../deploy/systemd/{name}", env!("CARGO_MANIFEST_DIR"));
     let unit = std::fs::read_to_string(deployed("kelson.service")).unwrap();
     let settings = |arguments: &[String]| {
-        let variables = unit
-            .lines()
-            .filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
-        let environment: Vec<_> = variables
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect();
-        let config = kelson_member::config::Config::load(arguments, &environment, || None)
-            .unwrap()
-            .0;
+        let variables = unit.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+        let environment: Vec<_> =
+            variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let config = kelson_member::config::Config::load(arguments, &environment, || None).unwrap().0;
         format!("{} {}", config.name, config.data_dir.display())
     };
     assert_eq!(settings(&[]), "%m /var/lib/kelson");
-    assert_eq!(
-        settings(&[format!("--config-file={}", deployed("kelson.yaml"))]),
-        "%m /var/lib/kelson"
-    );
+    assert_eq!(settings(&[format!("--config-file={}", deployed("kelson.yaml"))]), "%m /var/lib/kelson");
 
     let packaged = [format!("--config-file={}", deployed("kelson.yaml"))];
     let (config, _) = kelson_member::config::Config::load(&packaged, &[], || None).unwrap();
@@ -103,8 +86,5 @@ fn the_systemd_units_name_and_data_directory_yield_to_a_configuration_file() {
 
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "name: a\ndata-dir: /srv/a\n").unwrap();
-    assert_eq!(
-        settings(&[format!("--config-file={}", file.path().display())]),
-        "a /srv/a"
-    );
+    assert_eq!(settings(&[format!("--config-file={}", file.path().display())]), "a /srv/a");
 }

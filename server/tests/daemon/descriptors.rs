@@ -29,10 +29,7 @@ fn start_limited(flags: &[String], environment: &[(&str, String)]) -> Daemon {
     let mut command = command(flags);
     command.envs(environment.iter().cloned());
     let restrict = || {
-        let limit = libc::rlimit {
-            rlim_cur: LIMIT / 4,
-            rlim_max: LIMIT,
-        };
+        let limit = libc::rlimit { rlim_cur: LIMIT / 4, rlim_max: LIMIT };
         // SAFETY: the pointer is to a live value of the right type.
         match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) } {
             0 => Ok(()),
@@ -57,16 +54,11 @@ async fn leak(port: u16) -> Vec<TcpStream> {
 /// Waits until the member has closed `stream`.
 async fn closed(stream: &mut (impl AsyncReadExt + Unpin)) {
     let read = tokio::time::timeout(PATIENCE, stream.read_u8()).await;
-    read.expect("the member closes the connection")
-        .expect_err("no data");
+    read.expect("the member closes the connection").expect_err("no data");
 }
 
 async fn listener_metric(ports: Ports, name: &str, listener: &str) -> u64 {
-    metric(
-        ports.metrics,
-        &format!("kelson_listener_{name}{{listener=\"{listener}\"}}"),
-    )
-    .await
+    metric(ports.metrics, &format!("kelson_listener_{name}{{listener=\"{listener}\"}}")).await
 }
 
 fn last_wal_segment(data_dir: &Path) -> std::ffi::OsString {
@@ -84,14 +76,9 @@ async fn the_wal_grows_while_every_listener_has_leaked_connections() {
     let mut flags = ports.flags(&data_dir);
     let root = Certificate::root("root", sound);
     flags.extend(tls_flags(scratch.path(), "", &root.leaf(sound), &[root]));
-    let listen = flags
-        .iter_mut()
-        .find(|flag| flag.starts_with("--listen-client-urls"));
+    let listen = flags.iter_mut().find(|flag| flag.starts_with("--listen-client-urls"));
     *listen.unwrap() += &format!(",unix://{},https://127.0.0.1:{}", socket.display(), spare.client);
-    flags.push(format!(
-        "--listen-client-http-urls=http://127.0.0.1:{}",
-        spare.metrics
-    ));
+    flags.push(format!("--listen-client-http-urls=http://127.0.0.1:{}", spare.metrics));
     flags.push("--compression=false".to_owned());
     let mut daemon = start_limited(&flags, &[]);
     daemon.line("ready to serve client requests").await;
@@ -115,11 +102,7 @@ async fn the_wal_grows_while_every_listener_has_leaked_connections() {
     leaked.extend(leak(ports.peer).await);
 
     let first = last_wal_segment(&data_dir);
-    let request = PutRequest {
-        key: "large".into(),
-        value: vec![7; 1 << 20].into(),
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key: "large".into(), value: vec![7; 1 << 20].into(), ..PutRequest::default() };
     for _ in 0..70 {
         KvClient::new(channel.clone()).put(request.clone()).await.unwrap();
     }
@@ -144,12 +127,7 @@ async fn a_peer_joins_a_member_whose_listeners_have_leaked_connections() {
         let scratch = tempfile::tempdir().unwrap();
         let ports = [Ports::free(), Ports::free()];
         let root = Certificate::root("root", sound);
-        let tls = tls_flags(
-            scratch.path(),
-            "peer-",
-            &root.leaf(sound),
-            std::slice::from_ref(&root),
-        );
+        let tls = tls_flags(scratch.path(), "peer-", &root.leaf(sound), std::slice::from_ref(&root));
         let flags = [0, 1].map(|index| {
             let mut flags = ports[index].flags(&scratch.path().join(index.to_string()));
             flags[0] = format!("--name=m{index}");
@@ -185,10 +163,8 @@ async fn a_peer_joins_a_member_whose_listeners_have_leaked_connections() {
         assert!(listener_metric(ports[0], "shed_connections_total", "peer").await > 0);
 
         let _second = Daemon::start(&flags[1], &[]);
-        eventually("a write with both members", async || {
-            put(&channel, "after".to_owned()).await.is_ok()
-        })
-        .await;
+        eventually("a write with both members", async || put(&channel, "after".to_owned()).await.is_ok())
+            .await;
     }
 }
 
@@ -205,11 +181,7 @@ async fn listeners_survive_a_lack_of_descriptors() {
     if cfg!(debug_assertions) {
         waiting.push(TcpStream::connect(("127.0.0.1", fail_points)).await.unwrap());
     }
-    for (listener, port) in [
-        ("client", ports.client),
-        ("metrics", ports.metrics),
-        ("peer", ports.peer),
-    ] {
+    for (listener, port) in [("client", ports.client), ("metrics", ports.metrics), ("peer", ports.peer)] {
         waiting.push(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
         let line = daemon.line("failed to accept a connection, trying again").await;
         assert_eq!(line["listener"], listener);

@@ -24,17 +24,12 @@ async fn start_with(arguments: &[String], temporary: &Path) -> (Child, String, V
 
 async fn start_command(mut command: Command, temporary: &Path) -> (Child, String, Vec<String>) {
     // A variable that is meant for a real member must not affect this cluster.
-    command
-        .env("TMPDIR", temporary)
-        .env("ETCD_MAX_REQUEST_BYTES", "1");
+    command.env("TMPDIR", temporary).env("ETCD_MAX_REQUEST_BYTES", "1");
     let mut child = command.stdout(Stdio::piped()).spawn().expect("to start");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     let mut printed = String::new();
     loop {
-        let line = timeout(PATIENCE, lines.next_line())
-            .await
-            .expect("a line")
-            .expect("text");
+        let line = timeout(PATIENCE, lines.next_line()).await.expect("a line").expect("text");
         let line = line.unwrap_or_else(|| panic!("no endpoints in {printed:?}"));
         if let Some(endpoints) = line.strip_prefix("export ETCDCTL_ENDPOINTS=") {
             return (child, printed, endpoints.split(',').map(str::to_owned).collect());
@@ -48,10 +43,7 @@ async fn assert_cleans_up(mut child: Child, signal: i32, temporary: &Path) {
     let pid = libc::pid_t::try_from(child.id().expect("running")).expect("a process id");
     // SAFETY: a plain system call on a child that has not been waited for.
     assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
-    let status = timeout(PATIENCE, child.wait())
-        .await
-        .expect("to end")
-        .expect("a status");
+    let status = timeout(PATIENCE, child.wait()).await.expect("to end").expect("a status");
     assert_eq!(status.code(), Some(0), "signal {signal}: {status}");
     assert_eq!(temporary.read_dir().expect("readable").count(), 0);
 }
@@ -61,10 +53,7 @@ async fn three_members_serve_until_ctrl_c() {
     let temporary = tempfile::tempdir().unwrap();
     let (child, printed, endpoints) = start(3, temporary.path()).await;
     assert_eq!(endpoints.len(), 3);
-    assert!(
-        printed.contains(&format!("{}/status\n", endpoints[0])),
-        "{printed}"
-    );
+    assert!(printed.contains(&format!("{}/status\n", endpoints[0])), "{printed}");
     write(&endpoints[0], "replicated").await;
     for endpoint in &endpoints {
         assert_eq!(read(endpoint).await.as_deref(), Some("replicated"));
@@ -78,10 +67,7 @@ async fn no_advice_is_about_a_flag_that_the_user_has_not_set() {
     let (child, _, endpoints) = start(1, temporary.path()).await;
     for command in ["status", "doctor"] {
         let printed = run(&[command, "--endpoints", &endpoints[0]], &[]).await.stdout;
-        assert!(
-            printed.contains("member-0") && !printed.contains("no-fsync"),
-            "{printed}"
-        );
+        assert!(printed.contains("member-0") && !printed.contains("no-fsync"), "{printed}");
     }
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
@@ -93,10 +79,7 @@ async fn a_witness_is_shown_and_is_not_among_the_endpoints() {
     let temporary = tempfile::tempdir().unwrap();
     let (child, printed, endpoints) =
         start_with(&["dev", "--witness"].map(str::to_owned), temporary.path()).await;
-    assert!(
-        printed.contains("(preferred leader)") && printed.contains("(witness)"),
-        "{printed}"
-    );
+    assert!(printed.contains("(preferred leader)") && printed.contains("(witness)"), "{printed}");
     assert_eq!(endpoints.len(), 2);
     let (_, report) = get(endpoints[1].trim_start_matches("http://"), "/status/json").await;
     assert_eq!(report.matches(r#""client_urls":[]"#).count(), 1, "{report}");
@@ -117,19 +100,9 @@ async fn replicas_are_shown_and_serve() {
     assert_eq!((endpoints.len(), replicas.len()), (3, 2), "{printed}");
     write(replicas[0], "replicated").await;
     assert_eq!(read(replicas[1]).await.as_deref(), Some("replicated"));
-    assert!(
-        get(replicas[1], "/metrics")
-            .await
-            .1
-            .contains("\nkelson_server_is_replica 1\n")
-    );
+    assert!(get(replicas[1], "/metrics").await.1.contains("\nkelson_server_is_replica 1\n"));
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
-    assert!(
-        run(&["dev", "--replicas=9"], &[])
-            .await
-            .stderr
-            .contains("together must be at most 9")
-    );
+    assert!(run(&["dev", "--replicas=9"], &[]).await.stderr.contains("together must be at most 9"));
 }
 
 /// macOS cannot listen on a port that is still reserved, so the portable path releases each port first.
@@ -162,11 +135,7 @@ async fn a_port_in_use_is_named() {
     let environment = [("TMPDIR", temporary.path().to_str().unwrap())];
     let ended = run(&["dev", "--port", &address.port().to_string()], &environment).await;
     assert_eq!(ended.code, Some(1));
-    assert!(
-        ended.stderr.contains(&format!("cannot bind {address}")),
-        "{}",
-        ended.stderr
-    );
+    assert!(ended.stderr.contains(&format!("cannot bind {address}")), "{}", ended.stderr);
     assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
 }
 
@@ -188,11 +157,7 @@ async fn the_first_screen_of_the_readme_works() {
         .replace("target/debug/kelson", crate::KELSON)
         .replace("127.0.0.1:2380", &endpoints[1]);
     let mut shell = kelson_launcher::command("sh");
-    let printed = outcome(
-        shell
-            .args(["-ec", &script])
-            .env("ETCDCTL_ENDPOINTS", &endpoints[0]),
-    );
+    let printed = outcome(shell.args(["-ec", &script]).env("ETCDCTL_ENDPOINTS", &endpoints[0]));
     assert_eq!(printed.unwrap(), outputs.block("Quick start 1"));
     assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
 }
@@ -206,11 +171,7 @@ async fn only_a_cluster_that_listens_everywhere_is_reached_at_another_address() 
             start_with(&["dev", "--listen", listen].map(str::to_owned), temporary.path()).await;
         let other = endpoints[0].replace("http://127.0.0.1", "127.0.0.2");
         assert_eq!(tokio::net::TcpStream::connect(&other).await.is_ok(), is_reached);
-        assert_eq!(
-            printed.contains("any host that can connect"),
-            is_reached,
-            "{printed}"
-        );
+        assert_eq!(printed.contains("any host that can connect"), is_reached, "{printed}");
         assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
     }
 }

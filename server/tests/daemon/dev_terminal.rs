@@ -64,22 +64,14 @@ async fn mistakes_and_end_of_input_leave_the_cluster_running() {
         ("stop", "Unknown command."),
         ("kelson put a b", "Unknown command."),
         ("stop member-0 member-1", "Unknown command."),
-        (
-            "stop member-1",
-            "no member called member-1. Choose one of: member-0.",
-        ),
+        ("stop member-1", "no member called member-1. Choose one of: member-0."),
         ("start member-0", "member-0 is already running."),
     ] {
         assert_replies(&terminal, line, reply).await;
     }
     terminal.press(CTRL_D);
     write(&endpoints[0], "after Ctrl-D").await;
-    assert_replies(
-        &terminal,
-        " stop  member-0 ",
-        "Stopped member-0, which was the leader.",
-    )
-    .await;
+    assert_replies(&terminal, " stop  member-0 ", "Stopped member-0, which was the leader.").await;
     assert_replies(&terminal, "stop member-0", "member-0 is not running.").await;
     assert_replies(&terminal, "start member-0", "member-0 is ready.").await;
     interrupt(&terminal).await;

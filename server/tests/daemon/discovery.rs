@@ -26,23 +26,13 @@ async fn members_found_a_cluster_through_another_and_a_used_token_admits_no_more
     };
     let refusal = async |index, words| {
         let ended = run_owned(&flags(index), &[]).await;
-        assert!(
-            ended.code == Some(1) && ended.stderr.contains(words),
-            "{}",
-            ended.stderr
-        );
+        assert!(ended.code == Some(1) && ended.stderr.contains(words), "{}", ended.stderr);
     };
     refusal(0, "discovery: size key not found").await;
     let mut kv = KvClient::connect(url(service)).await.unwrap();
     let mut put = async |key: &str, value: &'static str| {
         let key = format!("/_etcd/registry/secret-token/{key}").into();
-        kv.put(PutRequest {
-            key,
-            value: value.into(),
-            ..PutRequest::default()
-        })
-        .await
-        .unwrap();
+        kv.put(PutRequest { key, value: value.into(), ..PutRequest::default() }).await.unwrap();
     };
     put("_config/size", "0").await;
     refusal(0, "discovery: size key is bad").await;

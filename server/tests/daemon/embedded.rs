@@ -40,27 +40,20 @@ fn a_plain_test_needs_no_runtime_and_drop_leaves_nothing() {
     assert!(directory.join("member-0/member").is_dir());
     let mut connection = TcpStream::connect(address(&cluster.endpoints()[0])).unwrap();
     connection.set_read_timeout(Some(PATIENCE)).unwrap();
-    connection
-        .write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        .unwrap();
+    connection.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     let mut status = [0; 12];
     connection.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
 
     drop(cluster);
     assert!(!directory.exists());
-    connection
-        .read_to_end(&mut Vec::new())
-        .expect("a closed connection");
+    connection.read_to_end(&mut Vec::new()).expect("a closed connection");
 }
 
 #[tokio::test]
 async fn clusters_are_independent_and_take_flags() {
     let plain = Cluster::start(1).unwrap();
-    let small = Cluster::builder()
-        .flag("--max-request-bytes=2000")
-        .start()
-        .unwrap();
+    let small = Cluster::builder().flag("--max-request-bytes=2000").start().unwrap();
     let long = "x".repeat(3000);
     write(&plain.endpoints()[0], &long).await;
     let refused = try_write(&small.endpoints()[0], &long).await.unwrap_err();
@@ -101,10 +94,7 @@ async fn members_stop_and_restart_with_their_data() {
     }
     assert_eq!(cluster.leader(), None);
     cluster.restart().unwrap();
-    assert_eq!(
-        read(&endpoints[stopped]).await.as_deref(),
-        Some("without the first leader")
-    );
+    assert_eq!(read(&endpoints[stopped]).await.as_deref(), Some("without the first leader"));
     assert!(matches!(cluster.stop_member(3), Err(Error::Invalid(_))));
 }
 
@@ -114,26 +104,17 @@ fn bad_settings_and_failed_starts_are_errors() {
         (Cluster::builder().members(0), "from 1 to 9, not 0"),
         (Cluster::builder().members(usize::MAX), "from 1 to 9"),
         (Cluster::builder().first_client_port(0), "from 1 to 65535"),
-        (
-            Cluster::builder().flag("--max-txn-op=1"),
-            "did you mean --max-txn-ops?",
-        ),
+        (Cluster::builder().flag("--max-txn-op=1"), "did you mean --max-txn-ops?"),
         (Cluster::builder().flag("--wal-dir=x"), "--wal-dir cannot be set"),
         (Cluster::builder().flag("--help"), "do not start a member"),
     ] {
         let error = builder.start().unwrap_err();
-        assert!(
-            matches!(error, Error::Invalid(_)) && error.to_string().contains(words),
-            "{error}"
-        );
+        assert!(matches!(error, Error::Invalid(_)) && error.to_string().contains(words), "{error}");
     }
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let flag = format!("--listen-metrics-urls=http://{}", taken.local_addr().unwrap());
     let error = Cluster::builder().flag(flag).start().unwrap_err().to_string();
-    assert!(
-        error.contains("member-0") && error.contains("address already in use"),
-        "{error}"
-    );
+    assert!(error.contains("member-0") && error.contains("address already in use"), "{error}");
 }
 
 /// No other test of this binary may install these in its process.
@@ -147,10 +128,7 @@ fn the_host_keeps_its_signals_and_its_logger() {
             assert_eq!(libc::sigaction(signal, std::ptr::null(), &raw mut action), 0);
             action.sa_sigaction
         };
-        assert!(
-            [libc::SIG_DFL, libc::SIG_IGN].contains(&handler),
-            "signal {signal}"
-        );
+        assert!([libc::SIG_DFL, libc::SIG_IGN].contains(&handler), "signal {signal}");
     }
     assert!(!tracing::dispatcher::has_been_set());
 }

@@ -35,10 +35,8 @@ async fn a_stop_ends_the_gateways_streams_without_waiting_for_them() {
 
     let connect = async || TcpStream::connect(("127.0.0.1", http)).await.unwrap();
     let (mut plain, mut socket, mut idle) = (connect().await, connect().await, connect().await);
-    let post = format!(
-        "POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{CREATE}",
-        CREATE.len()
-    );
+    let post =
+        format!("POST /v3/watch HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{CREATE}", CREATE.len());
     exchange(&mut plain, post.as_bytes(), br#""created":true"#).await;
     exchange(&mut idle, HANDSHAKE.as_bytes(), b"\r\n\r\n").await;
     exchange(&mut socket, HANDSHAKE.as_bytes(), b"\r\n\r\n").await;
@@ -48,12 +46,7 @@ async fn a_stop_ends_the_gateways_streams_without_waiting_for_them() {
 
     daemon.signal(libc::SIGTERM);
     for mut stream in [plain, socket] {
-        exchange(
-            &mut stream,
-            b"",
-            br#"{"error":{"code":14,"message":"etcdserver: server stopped"}}"#,
-        )
-        .await;
+        exchange(&mut stream, b"", br#"{"error":{"code":14,"message":"etcdserver: server stopped"}}"#).await;
     }
     // A close frame with code 1001, "going away".
     exchange(&mut idle, b"", b"\x88\x02\x03\xe9").await;

@@ -51,10 +51,7 @@ impl Running {
         drop(self.lines);
         let ended = timeout(PATIENCE, self.child.wait_with_output()).await;
         let output = ended.expect("to end").expect("a status");
-        (
-            output.status.code(),
-            String::from_utf8(output.stderr).expect("text"),
-        )
+        (output.status.code(), String::from_utf8(output.stderr).expect("text"))
     }
 }
 
@@ -76,9 +73,7 @@ async fn the_example_of_the_manual_works() {
         }
     }
     let mut shell = kelson_launcher::command("sh");
-    shell
-        .args(["-ec", &script])
-        .env("ETCDCTL_ENDPOINTS", cluster.endpoint(0));
+    shell.args(["-ec", &script]).env("ETCDCTL_ENDPOINTS", cluster.endpoint(0));
     assert_eq!(outcome(&mut shell), Ok(expected));
 }
 
@@ -110,11 +105,7 @@ async fn a_watch_catches_up_with_a_new_token_or_reports_the_compaction() {
     let variables = [("ETCDCTL_ENDPOINTS", &*endpoint), ("ETCDCTL_USER", "root:secret")];
     let put = async |value: &str| assert_eq!(run(&["put", "k", value], &variables).await.stdout, "OK\n");
     let denied = run(&["watch", "k", "--user=root:wrong"], &variables).await;
-    assert!(
-        denied.stderr.contains("authentication failed"),
-        "{}",
-        denied.stderr
-    );
+    assert!(denied.stderr.contains("authentication failed"), "{}", denied.stderr);
     put("1").await;
     let mut watch = Running::start("watch k --rev=1 --user=root:secret", &[&endpoint]);
     watch.expect_put("k", "1").await;
@@ -125,17 +116,12 @@ async fn a_watch_catches_up_with_a_new_token_or_reports_the_compaction() {
         signal(libc::SIGSTOP);
         cluster.kill(0);
         cluster.spawn(0);
-        let token = eventually("a login", async || {
-            cluster.client(0).log_in("root", "secret").await.ok()
-        })
-        .await;
+        let token =
+            eventually("a login", async || cluster.client(0).log_in("root", "secret").await.ok()).await;
         put("2").await;
         put("3").await;
         if compacts {
-            let request = kelson_proto::etcdserverpb::CompactionRequest {
-                revision: 6,
-                physical: true,
-            };
+            let request = kelson_proto::etcdserverpb::CompactionRequest { revision: 6, physical: true };
             let request = kelson_launcher::client::with_metadata(request, Some(("token", &token)));
             cluster.client(0).kv().compact(request).await.unwrap();
         }
@@ -154,11 +140,7 @@ async fn a_watch_catches_up_with_a_new_token_or_reports_the_compaction() {
 async fn an_endpoint_that_never_responds_is_passed_over() {
     let cluster = cluster(1, &[]).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoints = format!(
-        "--endpoints={},{}",
-        silent.local_addr().unwrap(),
-        cluster.endpoint(0)
-    );
+    let endpoints = format!("--endpoints={},{}", silent.local_addr().unwrap(), cluster.endpoint(0));
     let ended = run(&["put", "k", "v", "--command-timeout=1d", &endpoints], &[]).await;
     assert_eq!(ended.stdout, "OK\n", "{}", ended.stderr);
 }
@@ -184,13 +166,7 @@ async fn a_large_listing_shows_one_revision_in_bounded_memory() {
         if cfg!(target_os = "linux") && number == KEYS - 1 {
             let status =
                 std::fs::read_to_string(format!("/proc/{}/status", get.child.id().unwrap())).unwrap();
-            let peak = status
-                .split("VmHWM:")
-                .nth(1)
-                .unwrap()
-                .split_whitespace()
-                .next()
-                .unwrap();
+            let peak = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
             let peak_bytes = peak.parse::<usize>().unwrap() << 10;
             assert!(peak_bytes < KEYS * VALUE_BYTES * 3 / 4, "{peak_bytes}");
         }
@@ -212,16 +188,10 @@ async fn only_a_terminal_gets_escapes() {
     let line = format!("'{KELSON}' get k --prefix --endpoints={}", cluster.endpoint(0));
     let piped = outcome(kelson_launcher::command("sh").args(["-c", &line]));
     assert_eq!(piped.unwrap(), "k\n\ncafé\x1b[2J\n");
-    let Ok(shown) = kelson_launcher::command("script")
-        .args(["-qec", &line, "/dev/null"])
-        .output()
-    else {
+    let Ok(shown) = kelson_launcher::command("script").args(["-qec", &line, "/dev/null"]).output() else {
         return kelson_launcher::skip("the script command of util-linux");
     };
-    assert_eq!(
-        String::from_utf8(shown.stdout).unwrap(),
-        "k\\x0a\r\ncafé\\x1b[2J\r\n"
-    );
+    assert_eq!(String::from_utf8(shown.stdout).unwrap(), "k\\x0a\r\ncafé\\x1b[2J\r\n");
 }
 
 #[tokio::test]
@@ -240,10 +210,7 @@ async fn a_wrong_scheme_or_ca_is_named() {
     let other = super::pki::Certificate::root("other", super::pki::sound);
     std::fs::write(&other_ca, super::pki::pem_bundle(&[other])).unwrap();
     for (endpoint, advice) in [
-        (
-            address.clone(),
-            format!("requires TLS; write it as https://{address}"),
-        ),
+        (address.clone(), format!("requires TLS; write it as https://{address}")),
         (format!("https://{address}"), "give --cacert the CA".to_owned()),
         (
             format!("https://{plain_address}"),
@@ -257,16 +224,9 @@ async fn a_wrong_scheme_or_ca_is_named() {
             &["doctor"],
             &["snapshot", "save", file.to_str().unwrap()],
         ] {
-            let ended = run(
-                line,
-                &[("ETCDCTL_ENDPOINTS", &endpoint), ("SSL_CERT_FILE", &other_ca)],
-            )
-            .await;
+            let ended = run(line, &[("ETCDCTL_ENDPOINTS", &endpoint), ("SSL_CERT_FILE", &other_ca)]).await;
             let printed = ended.stdout + &ended.stderr;
-            assert!(
-                ended.code == Some(1) && printed.contains(&advice),
-                "{line:?}: {printed}"
-            );
+            assert!(ended.code == Some(1) && printed.contains(&advice), "{line:?}: {printed}");
         }
     }
 }
@@ -277,14 +237,8 @@ async fn commands_with_the_right_password_leave_no_denial_in_the_audit_log() {
     let (log, backup) = (scratch.path().join("audit.log"), scratch.path().join("backup.db"));
     let cluster = cluster(3, &[&format!("--audit-log={}", log.display()), "--bcrypt-cost=4"]).await;
     cluster.client(0).enable_auth("secret").await;
-    let endpoints = (0..3)
-        .map(|index| cluster.endpoint(index))
-        .collect::<Vec<_>>()
-        .join(",");
-    let variables = [
-        ("ETCDCTL_ENDPOINTS", endpoints.as_str()),
-        ("ETCDCTL_USER", "root:secret"),
-    ];
+    let endpoints = (0..3).map(|index| cluster.endpoint(index)).collect::<Vec<_>>().join(",");
+    let variables = [("ETCDCTL_ENDPOINTS", endpoints.as_str()), ("ETCDCTL_USER", "root:secret")];
     let save = format!("snapshot save {}", backup.display());
     for line in [
         "put a 1",
@@ -304,10 +258,7 @@ async fn commands_with_the_right_password_leave_no_denial_in_the_audit_log() {
     assert!(!read().contains("denied"), "{}", read());
 
     run(&["get", "a"], &variables[..1]).await;
-    eventually("the denial of an anonymous command", async || {
-        read().contains("denied")
-    })
-    .await;
+    eventually("the denial of an anonymous command", async || read().contains("denied")).await;
 }
 
 #[tokio::test]
@@ -330,11 +281,7 @@ async fn a_listing_of_several_pages_in_protobuf_is_the_response_to_one_range() {
     let put = |number| Op::RequestPut(put_leased(&format!("k{number}"), "v", 0));
     cluster.client(0).run((0..3500).map(put).collect()).await.unwrap();
     let mut get = command(&["get", "k", "l", "-w", "protobuf"].map(str::to_owned));
-    let printed = get
-        .env("ETCDCTL_ENDPOINTS", cluster.endpoint(0))
-        .output()
-        .await
-        .unwrap();
+    let printed = get.env("ETCDCTL_ENDPOINTS", cluster.endpoint(0)).output().await.unwrap();
     let response = cluster.client(0).range(between("k", "l")).await.unwrap();
     assert!(printed.stdout == prost::Message::encode_to_vec(&response));
 }
@@ -344,12 +291,8 @@ async fn the_previous_values_of_a_large_transaction_take_little_memory() {
     const KEYS: usize = 12_000;
     let cluster = cluster(1, &["--max-txn-ops=100000", "--election-timeout=10000"]).await;
     let peak_after = async |prev_kv| {
-        let put = |number| {
-            Op::RequestPut(PutRequest {
-                prev_kv,
-                ..put_leased(&format!("k{number}"), "v", 0)
-            })
-        };
+        let put =
+            |number| Op::RequestPut(PutRequest { prev_kv, ..put_leased(&format!("k{number}"), "v", 0) });
         cluster.client(0).run((0..KEYS).map(put).collect()).await.unwrap();
         cluster[0].process().unwrap().peak_resident_bytes()
     };

@@ -9,24 +9,16 @@ use crate::daemon::process::{Daemon, Ports};
 use crate::daemon::secure::{Authority, Pair, channel, connector, put};
 
 /// What kubeadm writes for etcd 3.5 (Kubernetes 1.29 to 1.33).
-const BEFORE_ETCD_3_6: [&str; 2] = [
-    "--experimental-initial-corrupt-check=true",
-    "--experimental-watch-progress-notify-interval=5s",
-];
+const BEFORE_ETCD_3_6: [&str; 2] =
+    ["--experimental-initial-corrupt-check=true", "--experimental-watch-progress-notify-interval=5s"];
 /// What it writes since.
-const SINCE_ETCD_3_6: [&str; 2] = [
-    "--feature-gates=InitialCorruptCheck=true",
-    "--watch-progress-notify-interval=5s",
-];
+const SINCE_ETCD_3_6: [&str; 2] =
+    ["--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s"];
 
 /// The arguments of one generation. `pki` holds what kubeadm's certificate phase leaves in
 /// /etc/kubernetes/pki/etcd.
 fn arguments(ports: Ports, data_dir: &Path, pki: &Path, of_their_time: [&str; 2]) -> Vec<String> {
-    let Ports {
-        client,
-        peer,
-        metrics,
-    } = ports;
+    let Ports { client, peer, metrics } = ports;
     let pki = pki.display();
     let common = [
         format!("--advertise-client-urls=https://127.0.0.1:{client}"),
@@ -77,12 +69,9 @@ async fn its_static_pods_of_all_generations_start_and_pass_their_probes() {
             certificate: scratch.path().join("healthcheck-client.crt"),
             key: scratch.path().join("healthcheck-client.key"),
         };
-        let channel = channel(ports.client, connector(&authority, Some(&client)))
-            .await
-            .expect("to be let in");
-        put(&channel, "registry/health".to_owned())
-            .await
-            .expect("written");
+        let channel =
+            channel(ports.client, connector(&authority, Some(&client))).await.expect("to be let in");
+        put(&channel, "registry/health".to_owned()).await.expect("written");
         let lines = daemon.stop().await;
         let refusals = lines.iter().filter(|line| line["level"] == "error");
         assert_eq!(refusals.count(), 0, "{lines:#?}");

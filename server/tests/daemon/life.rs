@@ -43,10 +43,7 @@ async fn data_and_identity_outlive_the_process() {
     put(&channel, "k", "v").await;
     let lines = daemon.stop().await;
     let identity = |lines: &[Value]| {
-        let line = lines
-            .iter()
-            .find(|line| line["msg"] == "starting local member")
-            .expect("a line");
+        let line = lines.iter().find(|line| line["msg"] == "starting local member").expect("a line");
         (line["local-member-id"].clone(), line["cluster-id"].clone())
     };
     let messages = messages(&lines);
@@ -79,29 +76,21 @@ async fn one_port_speaks_grpc_and_http() {
     let daemon = Daemon::serving(ports, scratch.path()).await;
     put(&client(ports).await, "k", "v").await;
     for port in [ports.client, ports.metrics] {
-        assert_eq!(
-            get(port, "/health").await,
-            (200, r#"{"health":"true","reason":""}"#.to_owned())
-        );
+        assert_eq!(get(port, "/health").await, (200, r#"{"health":"true","reason":""}"#.to_owned()));
         assert_eq!(get(port, "/livez").await, (200, "ok\n".to_owned()));
         assert_eq!(get(port, "/readyz").await, (200, "ok\n".to_owned()));
         let (status, metrics) = get(port, "/metrics").await;
         assert_eq!(status, 200);
-        for line in [
-            "etcd_server_has_leader 1",
-            "etcd_server_is_leader 1",
-            "etcd_debugging_mvcc_current_revision 2",
-        ] {
+        for line in
+            ["etcd_server_has_leader 1", "etcd_server_is_leader 1", "etcd_debugging_mvcc_current_revision 2"]
+        {
             assert!(metrics.lines().any(|known| known == line), "{line}\n{metrics}");
         }
     }
     assert_eq!(get(ports.metrics, "/version").await.0, 404);
     let (status, version) = get(ports.client, "/version").await;
     assert_eq!(status, 200);
-    assert!(
-        version.starts_with(r#"{"etcdserver":"3.7.1","etcdcluster":""#),
-        "{version}"
-    );
+    assert!(version.starts_with(r#"{"etcdserver":"3.7.1","etcdcluster":""#), "{version}");
     daemon.stop().await;
 }
 
@@ -133,29 +122,16 @@ async fn a_stop_ends_watches_at_once_and_tells_them_why() {
     };
     let requests = tokio_stream::once(create).chain(tokio_stream::pending());
     let channel = client(ports).await;
-    let mut responses = WatchClient::new(channel)
-        .watch(requests)
-        .await
-        .expect("a stream")
-        .into_inner();
-    let created = responses
-        .message()
-        .await
-        .expect("a response")
-        .expect("a response");
+    let mut responses = WatchClient::new(channel).watch(requests).await.expect("a stream").into_inner();
+    let created = responses.message().await.expect("a response").expect("a response");
     assert!(created.created);
 
     #[expect(clippy::disallowed_methods, reason = "measures a process")]
     let asked = Instant::now();
     daemon.signal(libc::SIGTERM);
-    let ended = tokio::time::timeout(PATIENCE, responses.message())
-        .await
-        .expect("in time");
+    let ended = tokio::time::timeout(PATIENCE, responses.message()).await.expect("in time");
     let ended = ended.expect_err("the stream to end");
-    assert_eq!(
-        (ended.code(), ended.message()),
-        (tonic::Code::Unavailable, "etcdserver: server stopped")
-    );
+    assert_eq!((ended.code(), ended.message()), (tonic::Code::Unavailable, "etcdserver: server stopped"));
     assert_eq!(daemon.end().await.code(), Some(0));
     // Nothing waited for the stream, or for the request timeout of 5.5 s.
     assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
@@ -169,29 +145,16 @@ async fn a_failed_write_ends_the_process_at_once() {
     let mut daemon = Daemon::serving(ports, scratch.path()).await;
     let mut client = KvClient::new(client(ports).await);
     daemon.refuse_writes();
-    let request = PutRequest {
-        key: "k".into(),
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key: "k".into(), ..PutRequest::default() };
     #[expect(clippy::disallowed_methods, reason = "measures a process")]
     let asked = Instant::now();
-    client
-        .put(request)
-        .await
-        .expect_err("no answer for what is not on disk");
+    client.put(request).await.expect_err("no answer for what is not on disk");
     assert_eq!(daemon.end().await.code(), Some(1), "{:#?}", daemon.seen);
     // The promise is a second; the bound leaves room for a busy machine, but not for the request timeout.
     assert!(asked.elapsed() < Duration::from_secs(4), "{:?}", asked.elapsed());
-    let last = daemon
-        .seen
-        .iter()
-        .rfind(|line| line["level"] == "fatal")
-        .expect("a fatal line");
+    let last = daemon.seen.iter().rfind(|line| line["level"] == "fatal").expect("a fatal line");
     let error = last["error"].as_str().expect("a text");
-    assert!(
-        error.contains("member/wal/") || error.contains("member/snap/db"),
-        "{error}"
-    );
+    assert!(error.contains("member/wal/") || error.contains("member/snap/db"), "{error}");
 }
 
 #[tokio::test]
@@ -225,17 +188,12 @@ async fn the_service_manager_is_told_once_clients_are_served() {
     let manager = UnixDatagram::bind(&socket).unwrap();
     manager.set_nonblocking(true).unwrap();
     let manager = tokio::net::UnixDatagram::from_std(manager).unwrap();
-    let mut daemon = Daemon::start(
-        &Ports::free().flags(&scratch.path().join("data")),
-        &[("NOTIFY_SOCKET", socket)],
-    );
+    let mut daemon =
+        Daemon::start(&Ports::free().flags(&scratch.path().join("data")), &[("NOTIFY_SOCKET", socket)]);
     daemon.line("successfully notified init daemon").await;
     assert!(messages(&daemon.seen).contains(&"ready to serve client requests"));
     let mut buffer = [0; 32];
-    let length = tokio::time::timeout(PATIENCE, manager.recv(&mut buffer))
-        .await
-        .expect("in time")
-        .unwrap();
+    let length = tokio::time::timeout(PATIENCE, manager.recv(&mut buffer)).await.expect("in time").unwrap();
     assert_eq!(&buffer[..length], b"READY=1");
     daemon.stop().await;
 }
@@ -274,10 +232,7 @@ async fn calls_and_entries_that_take_longer_than_the_flags_allow_are_logged() {
     daemon.line("ready to serve client requests").await;
     put(&client(ports).await, "k", "v").await;
     let lines = daemon.stop().await;
-    let slow = lines
-        .iter()
-        .find(|line| line["msg"] == "request stats")
-        .expect("a line");
+    let slow = lines.iter().find(|line| line["msg"] == "request stats").expect("a line");
     assert_eq!(slow["response type"], "/etcdserverpb.KV/Put");
     assert_eq!(slow["level"], "warn");
     assert!(messages(&lines).contains(&"apply request took too long"));
@@ -295,11 +250,7 @@ async fn history_is_compacted_without_being_asked() {
     for value in ["1", "2", "3"] {
         put(&channel, "k", value).await;
     }
-    let old = RangeRequest {
-        key: "k".into(),
-        revision: 2,
-        ..RangeRequest::default()
-    };
+    let old = RangeRequest { key: "k".into(), revision: 2, ..RangeRequest::default() };
     daemon.line("completed auto periodic compaction").await;
     while let Ok(reply) = KvClient::new(channel.clone()).range(old.clone()).await {
         // The first sample may be from before the puts.
@@ -323,26 +274,17 @@ async fn a_log_of_large_values_is_bounded_by_its_files() {
     let mut daemon = Daemon::start(&flags, &[]);
     daemon.line("ready to serve client requests").await;
     let mut kv = KvClient::new(client(ports).await);
-    let large = PutRequest {
-        key: "k".into(),
-        value: vec![b'v'; 1024 * 1024].into(),
-        ..PutRequest::default()
-    };
+    let large =
+        PutRequest { key: "k".into(), value: vec![b'v'; 1024 * 1024].into(), ..PutRequest::default() };
     // Three files of 64 MiB; far fewer entries than are kept by number.
     for _ in 0..150 {
         kv.put(large.clone()).await.expect("to be written");
     }
     daemon.line("purging the log below a durable checkpoint").await;
-    assert_eq!(
-        value(&client(ports).await, "k").await.map(|value| value.len()),
-        Some(1024 * 1024)
-    );
+    assert_eq!(value(&client(ports).await, "k").await.map(|value| value.len()), Some(1024 * 1024));
     daemon.stop().await;
     let daemon = Daemon::serving(ports, scratch.path()).await;
-    assert_eq!(
-        value(&client(ports).await, "k").await.map(|value| value.len()),
-        Some(1024 * 1024)
-    );
+    assert_eq!(value(&client(ports).await, "k").await.map(|value| value.len()), Some(1024 * 1024));
     daemon.stop().await;
 }
 
@@ -373,10 +315,7 @@ async fn a_peer_that_has_never_run_is_logged_by_name_and_url() {
     let (ports, absent) = (Ports::free(), Ports::free().peer);
     let mut flags = ports.flags(scratch.path());
     let [own, absent] = [ports.peer, absent].map(|port| format!("http://127.0.0.1:{port}"));
-    flags.extend([
-        "--name=here".to_owned(),
-        format!("--initial-cluster=here={own},away={absent}"),
-    ]);
+    flags.extend(["--name=here".to_owned(), format!("--initial-cluster=here={own},away={absent}")]);
     let mut daemon = Daemon::start(&flags, &[]);
     let line = daemon
         .line("the data directory is empty; waiting for a quorum to confirm that this member is new")

@@ -33,19 +33,13 @@ impl Host {
     async fn new(hosts: &str) -> Option<Self> {
         let scratch = tempfile::tempdir().expect("a scratch directory");
         fs::write(scratch.path().join("hosts"), hosts).expect("writable");
-        fs::write(
-            scratch.path().join("resolv.conf"),
-            "nameserver 127.0.0.1\nsearch test\n",
-        )
-        .expect("writable");
+        fs::write(scratch.path().join("resolv.conf"), "nameserver 127.0.0.1\nsearch test\n")
+            .expect("writable");
         let script = "mount --bind hosts /etc/hosts && mount --bind resolv.conf /etc/resolv.conf && ip link set lo up && ip address add 10.0.0.1/24 dev lo \
                       && nsenter --version > /dev/null && echo && exec cat";
         let mut command = Command::new("unshare");
         command.args([if is_root() { "-nm" } else { "-rnm" }, "sh", "-c", script]);
-        command
-            .current_dir(scratch.path())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
+        command.current_dir(scratch.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         if let Ok(mut holder) = command.kill_on_drop(true).spawn()
             && holder.stdout.as_mut().expect("piped").read_u8().await.is_ok()
         {
@@ -57,9 +51,7 @@ impl Host {
 
     /// Writes in place, because the mount holds the file and not its name.
     fn add_hosts(&self, lines: &str) {
-        let file = fs::OpenOptions::new()
-            .append(true)
-            .open(self.scratch.path().join("hosts"));
+        let file = fs::OpenOptions::new().append(true).open(self.scratch.path().join("hosts"));
         std::io::Write::write_all(&mut file.expect("writable"), lines.as_bytes()).expect("writable");
     }
 
@@ -76,11 +68,7 @@ impl Host {
 
     /// Starts member `m<number>`, whose peer port is 238<number>.
     fn start(&self, number: u16, more: &[String]) -> Daemon {
-        let ports = Ports {
-            client: 2370 + number,
-            peer: 2380 + number,
-            metrics: 2390 + number,
-        };
+        let ports = Ports { client: 2370 + number, peer: 2380 + number, metrics: 2390 + number };
         let mut command = self.command(KELSON);
         command.args(ports.flags(&self.scratch.path().join(format!("m{number}"))));
         command.arg(format!("--name=m{number}")).args(more);
@@ -141,10 +129,7 @@ async fn a_joiner_waits_for_the_name_under_which_the_cluster_knows_it() {
     let cluster = |own: &str| format!("--initial-cluster=m0=http://127.0.0.1:2380,m1=http://{own}:2381");
     let mut founder = host.start(0, &[cluster("pod.service.test")]);
     founder.line("starting local member").await;
-    let mut joiner = host.start(
-        1,
-        &[cluster("pod"), "--initial-cluster-state=existing".to_owned()],
-    );
+    let mut joiner = host.start(1, &[cluster("pod"), "--initial-cluster-state=existing".to_owned()]);
     loop {
         let line = joiner.line("waiting to join the cluster").await;
         if line["reason"].as_str().unwrap().contains("failed to resolve") {
@@ -162,8 +147,7 @@ async fn a_wildcard_certificate_matches_any_reverse_name_of_the_peer() {
         return;
     };
     let names = [(); 2].map(|()| SanType::DnsName("*.peers.test".try_into().unwrap()));
-    host.form_cluster(["m0.peers.test", "m1.peers.test"], names, &[])
-        .await;
+    host.form_cluster(["m0.peers.test", "m1.peers.test"], names, &[]).await;
 }
 
 /// Without the gate, a connection to a local address comes from an address that the certificates do not name.
@@ -213,42 +197,25 @@ async fn members_find_each_other_in_the_srv_records_of_a_real_name_server() {
         "--srv-host=_etcd-client-blue._tcp.etcd.test,localhost,2371",
     ]);
     // Member 2 has no address yet, and counts nevertheless.
-    for (number, service) in [
-        (0, "server-ssl-blue"),
-        (1, "server-blue"),
-        (2, "server-blue"),
-        (3, "server-green"),
-    ] {
-        dnsmasq.arg(format!(
-            "--srv-host=_etcd-{service}._tcp.etcd.test,m{number}.etcd.test,238{number}"
-        ));
+    for (number, service) in
+        [(0, "server-ssl-blue"), (1, "server-blue"), (2, "server-blue"), (3, "server-green")]
+    {
+        dnsmasq.arg(format!("--srv-host=_etcd-{service}._tcp.etcd.test,m{number}.etcd.test,238{number}"));
         dnsmasq.args((number != 2).then(|| format!("--host-record=m{number}.etcd.test,10.0.0.1{number}")));
     }
-    let _server = dnsmasq
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .expect("a name server");
+    let _server = dnsmasq.stderr(Stdio::null()).kill_on_drop(true).spawn().expect("a name server");
     let mut second = start(1, "http");
     let found = early.line("discovery joined cluster successfully").await;
     let found = found["cluster"].as_str().expect("a list");
-    assert!(
-        found.starts_with("m0=https://m0.etcd.test:2380,") && found.split(',').count() == 3,
-        "{found}"
-    );
+    assert!(found.starts_with("m0=https://m0.etcd.test:2380,") && found.split(',').count() == 3, "{found}");
     early.line(READY).await;
     second.line(READY).await;
-    for (more, succeeds) in [
-        ("--insecure-discovery=true", true),
-        ("--insecure-discovery=false", false),
-    ] {
+    for (more, succeeds) in [("--insecure-discovery=true", true), ("--insecure-discovery=false", false)] {
         let mut status = host.command(KELSON);
         status.args(["status", "-d", "etcd.test", "--discovery-srv-name=blue", more]);
         assert_eq!(status.output().await.unwrap().status.success(), succeeds);
     }
-    let stranger = start(3, "http")
-        .line("failed to resolve during SRV discovery")
-        .await;
+    let stranger = start(3, "http").line("failed to resolve during SRV discovery").await;
     assert!(
         stranger["error"]
             .as_str()
@@ -263,11 +230,7 @@ async fn members_find_each_other_in_the_srv_records_of_a_real_name_server() {
 async fn members_dial_and_listen_on_link_local_addresses() {
     let Some(host) = Host::new("").await else { return };
     for address in ["fe80::1/64", "fe80::2/64"] {
-        let added = host
-            .command("ip")
-            .args(["address", "add", address, "dev", "lo", "nodad"])
-            .status()
-            .await;
+        let added = host.command("ip").args(["address", "add", address, "dev", "lo", "nodad"]).status().await;
         if !added.unwrap().success() {
             return skip("IPv6");
         }
@@ -276,13 +239,9 @@ async fn members_dial_and_listen_on_link_local_addresses() {
     let names = ["fe80::1", "fe80::2"].map(|address| SanType::IpAddress(address.parse().unwrap()));
     // On one host, a connection comes from the address that it goes to.
     let flags = ["--peer-skip-client-san-verification"];
-    host.form_cluster(["[fe80::1%25lo]", "[fe80::2%251]"], names, &flags)
-        .await;
+    host.form_cluster(["[fe80::1%25lo]", "[fe80::2%251]"], names, &flags).await;
 
-    let flags = [
-        "--listen-peer-urls=https://[fe80::1%25lo]:2382",
-        "--peer-auto-tls",
-    ];
+    let flags = ["--listen-peer-urls=https://[fe80::1%25lo]:2382", "--peer-auto-tls"];
     host.start(2, &flags.map(String::from)).line(READY).await;
 }
 
@@ -302,10 +261,7 @@ impl Pods {
     async fn without_m1(root: Option<Certificate>) -> Option<(Self, Daemon)> {
         let host = Host::new("10.0.0.10 m0.test\n10.0.0.11 m1.test\n").await?;
         let pods = Self { host, root };
-        let (mut m0, mut m1) = (
-            pods.start(0, "10.0.0.10", "m0.test"),
-            pods.start(1, "10.0.0.11", "m1.test"),
-        );
+        let (mut m0, mut m1) = (pods.start(0, "10.0.0.10", "m0.test"), pods.start(1, "10.0.0.11", "m1.test"));
         m0.line(READY).await;
         m1.line(READY).await;
         m1.stop().await;
@@ -318,10 +274,7 @@ impl Pods {
         let url = |host: &str| format!("{scheme}://{host}:2380");
         let mut flags = vec![
             format!("--listen-peer-urls={}", url(address)),
-            format!(
-                "--initial-advertise-peer-urls={}",
-                url(&format!("m{number}.test"))
-            ),
+            format!("--initial-advertise-peer-urls={}", url(&format!("m{number}.test"))),
             format!("--initial-cluster=m0={},m1={}", url("m0.test"), url("m1.test")),
             "--peer-skip-client-san-verification".to_owned(),
             // A URL counts as slow after half of this time.
@@ -349,14 +302,7 @@ impl Pods {
     /// Whether a put through m0, which needs both members, succeeds within `timeout`.
     async fn takes_writes(&self, timeout: &str) -> bool {
         let mut put = self.host.command(KELSON);
-        put.args([
-            "put",
-            "k",
-            "v",
-            "--endpoints=127.0.0.1:2370",
-            "--command-timeout",
-            timeout,
-        ]);
+        put.args(["put", "k", "v", "--endpoints=127.0.0.1:2370", "--command-timeout", timeout]);
         put.output().await.expect("to run").status.success()
     }
 }
@@ -387,12 +333,7 @@ async fn a_source_address_needs_the_certificate_of_the_peers_name() {
     let mut m1 = pods.start(1, "10.0.0.21", "other.test");
     m1.line("rejected connection on peer endpoint").await;
     assert!(!pods.takes_writes("2s").await);
-    assert!(
-        m0.stop()
-            .await
-            .iter()
-            .all(|line| line["msg"] != BY_SOURCE || line["address"] != "10.0.0.21")
-    );
+    assert!(m0.stop().await.iter().all(|line| line["msg"] != BY_SOURCE || line["address"] != "10.0.0.21"));
 }
 
 /// Behind a sidecar proxy, every connection seems to come from the member's own address.
@@ -403,8 +344,7 @@ async fn a_source_address_that_leads_to_another_member_changes_nothing() {
     };
     pods.dial_m0_from("10.0.0.10").await;
     let mut m1 = pods.start(1, "10.0.0.21", "m1.test");
-    m1.line("established TCP streaming connection with remote peer")
-        .await;
+    m1.line("established TCP streaming connection with remote peer").await;
     assert!(!pods.takes_writes("2s").await);
     pods.host.add_hosts("10.0.0.21 m1.test\n");
     eventually("a write", async || pods.takes_writes("5s").await).await;

@@ -40,28 +40,17 @@ impl Site {
         flags.push(format!("--client-crl-file={}", list.display()));
         let mut daemon = Daemon::start(&flags, &[]);
         daemon.line("serving client traffic securely").await;
-        Self {
-            daemon,
-            ports,
-            authority,
-            other,
-            bundle,
-            list,
-            _scratch: scratch,
-        }
+        Self { daemon, ports, authority, other, bundle, list, _scratch: scratch }
     }
 
     fn issue(&self, serial: u64) -> Pair {
         let name = format!("client {serial}");
-        self.authority
-            .issue_with(&name, |params| params.serial_number = Some(serial.into()))
+        self.authority.issue_with(&name, |params| params.serial_number = Some(serial.into()))
     }
 
     /// Opens a connection with a watch of `k`. Returns `None` if the certificate is refused.
     async fn watch(&self, pair: &Pair) -> Option<(Client, Watching)> {
-        let channel = channel(self.ports.client, connector(&self.authority, Some(pair)))
-            .await
-            .ok()?;
+        let channel = channel(self.ports.client, connector(&self.authority, Some(pair))).await.ok()?;
         put(&channel, "other".to_owned()).await.ok()?;
         let client = Client::from(channel);
         let mut watch = Watching::open(&client);
@@ -90,10 +79,7 @@ async fn a_revocation_and_the_removal_of_a_ca_close_only_the_connections_that_th
     let mut spared = site.watch(&site.issue(8)).await.unwrap();
     site.authority.revoke(7);
     assert_closed(revoked).await;
-    let line = site
-        .daemon
-        .line("closing a client connection whose certificate is no longer trusted")
-        .await;
+    let line = site.daemon.line("closing a client connection whose certificate is no longer trusted").await;
     assert_eq!(line["common-name"], "client 7");
     replace(&site.bundle, pem(&[&site.authority]));
     assert_closed(of_other).await;
@@ -107,14 +93,9 @@ async fn expiry_and_unusable_files_close_nothing_and_hide_no_other_change() {
     let mut lifetimes = [2, 8, 32].into_iter();
     let mut expired = loop {
         let end = OffsetDateTime::now_utc() + Duration::seconds(lifetimes.next().unwrap());
-        let pair = site
-            .authority
-            .issue_with("expiring", |params| params.not_after = end);
+        let pair = site.authority.issue_with("expiring", |params| params.not_after = end);
         if let Some(open) = site.watch(&pair).await {
-            eventually("the expiry", async || {
-                OffsetDateTime::now_utc() > end + Duration::SECOND
-            })
-            .await;
+            eventually("the expiry", async || OffsetDateTime::now_utc() > end + Duration::SECOND).await;
             break open;
         }
     };
@@ -135,11 +116,7 @@ async fn expiry_and_unusable_files_close_nothing_and_hide_no_other_change() {
 #[tokio::test]
 async fn over_http2_only_the_members_own_origin_is_served() {
     let site = Site::start().await;
-    let stream = shake_hands(
-        site.ports.client,
-        &connector(&site.authority, Some(&site.issue(7))),
-    )
-    .await;
+    let stream = shake_hands(site.ports.client, &connector(&site.authority, Some(&site.issue(7)))).await;
     let (sender, connection) = h2::client::handshake(stream.unwrap()).await.unwrap();
     let _connection = tokio::task::JoinSet::from_iter([connection]);
     let own = format!("https://127.0.0.1:{}", site.ports.client);

@@ -33,13 +33,8 @@ struct Open {
 impl Open {
     /// Returns `None` if the handshake fails.
     async fn new(change: impl Change) -> Option<Self> {
-        let (scratch, root) = (
-            tempfile::tempdir().expect("a directory"),
-            Certificate::root("root", sound),
-        );
-        let issuer = root.intermediate("issuer", |params| {
-            params.serial_number = Some(ISSUER_SERIAL.into())
-        });
+        let (scratch, root) = (tempfile::tempdir().expect("a directory"), Certificate::root("root", sound));
+        let issuer = root.intermediate("issuer", |params| params.serial_number = Some(ISSUER_SERIAL.into()));
         let leaf = issuer.leaf(|params| {
             params.serial_number = Some(SERIAL.into());
             change(params);
@@ -48,35 +43,20 @@ impl Open {
         let file = |name: &str| scratch.path().join(name);
         root.revoke(&[1], &file("crl"));
         let settings = TlsSettings {
-            key_pair: Some(KeyPairFiles {
-                certificate: file("cert-file"),
-                key: file("key-file"),
-            }),
+            key_pair: Some(KeyPairFiles { certificate: file("cert-file"), key: file("key-file") }),
             trusted_ca_file: Some(file("trusted-ca-file")),
             revoked_file: Some(file("crl")),
             ..TlsSettings::default()
         };
-        let policy = PolicySettings {
-            min: TlsVersion::Tls12,
-            max: None,
-            cipher_suites: Vec::new(),
-        };
+        let policy = PolicySettings { min: TlsVersion::Tls12, max: None, cipher_suites: Vec::new() };
         let (policy, _) = Policy::new(&policy).expect("the defaults");
         let address = format!("127.0.0.1:{}", Ports::free().peer);
         let transport = PeerTransport::new(&settings, &policy, Arc::default(), [address.clone()].into());
         let (transport, url) = (transport.expect("usable files"), format!("https://{address}"));
         let mut listener = transport.listen(&address).await.expect("a free port");
         let ends = async { tokio::try_join!(transport.connect(&url), listener.accept()) };
-        let (dialed, (accepted, _)) = tokio::time::timeout(Duration::from_secs(20), ends)
-            .await
-            .ok()?
-            .ok()?;
-        Some(Self {
-            ends: [dialed, accepted],
-            root,
-            issuer,
-            scratch,
-        })
+        let (dialed, (accepted, _)) = tokio::time::timeout(Duration::from_secs(20), ends).await.ok()?.ok()?;
+        Some(Self { ends: [dialed, accepted], root, issuer, scratch })
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -102,17 +82,11 @@ async fn a_revocation_and_the_removal_of_a_ca_reach_an_open_connection() {
     assert!(open.exchange().await.iter().all(Result::is_ok));
     open.root.revoke(&[1, SERIAL], &open.file("crl"));
     for received in open.exchange().await {
-        assert_eq!(
-            received.unwrap_err().to_string(),
-            "transport: certificate serial 07 revoked"
-        );
+        assert_eq!(received.unwrap_err().to_string(), "transport: certificate serial 07 revoked");
     }
 
     let mut open = Open::new(sound).await.unwrap();
-    replace(
-        &open.file("trusted-ca-file"),
-        pem_bundle(&[Certificate::root("next", sound)]),
-    );
+    replace(&open.file("trusted-ca-file"), pem_bundle(&[Certificate::root("next", sound)]));
     assert!(open.exchange().await.iter().all(Result::is_err));
 }
 

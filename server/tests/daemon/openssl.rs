@@ -39,9 +39,7 @@ impl Workshop {
     async fn output(&self, arguments: &str) -> std::process::Output {
         let request = fs::File::open(self.path().join("request")).expect("readable");
         let mut command = Command::new("openssl");
-        command
-            .args(arguments.split_whitespace())
-            .current_dir(self.path());
+        command.args(arguments.split_whitespace()).current_dir(self.path());
         command.stdin(Stdio::from(request)).kill_on_drop(true);
         let output = tokio::time::timeout(PATIENCE, command.output()).await;
         output.expect("openssl to end").expect("openssl to start")
@@ -49,11 +47,7 @@ impl Workshop {
 
     async fn run(&self, arguments: &str) {
         let output = self.output(arguments).await;
-        assert!(
-            output.status.success(),
-            "{arguments}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// Makes a CA, and a certificate that it signs with the options `signing`.
@@ -136,18 +130,11 @@ async fn sound_keys_and_signatures_serve_members_and_clients() {
     for (name, ..) in kinds {
         workshop.install(name, ALL);
         for version in ["-tls1_2", "-tls1_3"] {
-            assert!(
-                workshop.is_served(ports.client, name, name, version).await,
-                "{name} {version}"
-            );
+            assert!(workshop.is_served(ports.client, name, name, version).await, "{name} {version}");
         }
     }
     let unlisted = "-tls1_2 -cipher ECDHE-RSA-AES256-GCM-SHA384";
-    assert!(
-        !workshop
-            .is_served(ports.client, "rsa-pss", "rsa-pss", unlisted)
-            .await
-    );
+    assert!(!workshop.is_served(ports.client, "rsa-pss", "rsa-pss", unlisted).await);
 }
 
 #[tokio::test]
@@ -159,54 +146,26 @@ async fn weak_keys_and_signatures_are_refused_by_name() {
     let mut daemon = Daemon::start(&workshop.flags(ports), &[]);
     daemon.line("ready to serve client requests").await;
     for (name, ca_key, key, signing, cause) in [
-        (
-            "short",
-            P256,
-            "rsa:1024",
-            "",
-            r#""CN=short" has an RSA key of 1024 bits"#,
-        ),
-        (
-            "weak",
-            "rsa:1024",
-            P256,
-            "",
-            r#""CN=weak-ca" has an RSA key of 1024 bits"#,
-        ),
-        (
-            "p224",
-            "ec -pkeyopt ec_paramgen_curve:P-224",
-            P256,
-            "",
-            r#""CN=p224-ca" has a key on the curve"#,
-        ),
+        ("short", P256, "rsa:1024", "", r#""CN=short" has an RSA key of 1024 bits"#),
+        ("weak", "rsa:1024", P256, "", r#""CN=weak-ca" has an RSA key of 1024 bits"#),
+        ("p224", "ec -pkeyopt ec_paramgen_curve:P-224", P256, "", r#""CN=p224-ca" has a key on the curve"#),
         ("sha224", P256, P256, "-sha224", r#""CN=sha224" is signed with"#),
     ] {
         workshop.issue(name, ca_key, key, signing).await;
         workshop.install(name, &["ca"]);
-        assert!(
-            !workshop.is_served(ports.client, name, "sound", "").await,
-            "{name}"
-        );
+        assert!(!workshop.is_served(ports.client, name, "sound", "").await, "{name}");
         let line = daemon.line("rejected connection on client endpoint").await;
         assert!(line["error"].as_str().unwrap().contains(cause), "{line}");
     }
 
-    workshop
-        .run("pkey -in sound.key -aes128 -passout pass:secret -out locked.key")
-        .await;
-    for (certificate, key, cause) in [
-        ("short", "short", "an RSA key of 1024 bits"),
-        ("sound", "locked", "is encrypted"),
-    ] {
+    workshop.run("pkey -in sound.key -aes128 -passout pass:secret -out locked.key").await;
+    for (certificate, key, cause) in
+        [("short", "short", "an RSA key of 1024 bits"), ("sound", "locked", "is encrypted")]
+    {
         workshop.install(certificate, &["crt"]);
         workshop.install(key, &["key"]);
         let ended = run_owned(&workshop.flags(Ports::free()), &[]).await;
-        assert!(
-            ended.code == Some(1) && ended.stderr.contains(cause),
-            "{}",
-            ended.stderr
-        );
+        assert!(ended.code == Some(1) && ended.stderr.contains(cause), "{}", ended.stderr);
     }
 }
 
@@ -214,18 +173,11 @@ async fn weak_keys_and_signatures_are_refused_by_name() {
 async fn one_self_signed_certificate_is_ca_server_client_and_peer() {
     let Some(workshop) = Workshop::new() else { return };
     let names = "-subj /CN=etcd -addext subjectAltName=IP:127.0.0.1";
-    workshop
-        .run(&format!(
-            "req -x509 -newkey {P256} -nodes -keyout all.key -out all.crt {names}"
-        ))
-        .await;
+    workshop.run(&format!("req -x509 -newkey {P256} -nodes -keyout all.key -out all.crt {names}")).await;
     workshop.run("x509 -in all.crt -out all.ca").await;
     workshop.install("all", ALL);
     let [a, b] = [Ports::free(), Ports::free()];
-    let cluster = format!(
-        "--initial-cluster=a=https://127.0.0.1:{},b=https://127.0.0.1:{}",
-        a.peer, b.peer
-    );
+    let cluster = format!("--initial-cluster=a=https://127.0.0.1:{},b=https://127.0.0.1:{}", a.peer, b.peer);
     let _members = [("a", a), ("b", b)].map(|(name, ports)| {
         let more = vec![format!("--name={name}"), cluster.clone()];
         Daemon::start(&[workshop.flags(ports), more].concat(), &[])
@@ -240,17 +192,12 @@ async fn one_self_signed_certificate_is_ca_server_client_and_peer() {
 async fn a_certificate_without_extensions_serves_member_and_client() {
     let Some(workshop) = Workshop::new() else { return };
     workshop.issue("plain", P256, P256, "").await;
-    workshop
-        .run("x509 -req -in csr -CA plain.ca -CAkey ca.key -set_serial 2 -out plain.crt")
-        .await;
+    workshop.run("x509 -req -in csr -CA plain.ca -CAkey ca.key -set_serial 2 -out plain.crt").await;
     workshop.install("plain", ALL);
     let ports = Ports::free();
     let mut daemon = Daemon::start(&workshop.flags(ports), &[]);
     daemon.line("ready to serve client requests").await;
     for version in ["-tls1_2", "-tls1_3"] {
-        assert!(
-            workshop.is_served(ports.client, "plain", "plain", version).await,
-            "{version}"
-        );
+        assert!(workshop.is_served(ports.client, "plain", "plain", version).await, "{version}");
     }
 }

@@ -106,12 +106,8 @@ impl Certificate {
         const VERSION_3: &[u8] = b"\xa0\x03\x02\x01\x02";
         let (_, original) = X509Certificate::from_der(&self.chain[0]).expect("a certificate");
         let (body, key) = (original.tbs_certificate.as_ref(), original.public_key().raw);
-        let after = |part: &[u8]| {
-            body.windows(part.len())
-                .position(|at| at == part)
-                .expect("a field")
-                + part.len()
-        };
+        let after =
+            |part: &[u8]| body.windows(part.len()).position(|at| at == part).expect("a field") + part.len();
         let body = der(0x30, &body[after(VERSION_3)..after(key)]);
         let signature = match signer {
             Some(signer) => signer.key.sign(&body).expect("a signature"),
@@ -139,13 +135,7 @@ impl Certificate {
         if let Some(issuer) = issuer.filter(|issuer| !issuer.is_root) {
             chain.extend(issuer.chain.iter().cloned());
         }
-        Self {
-            params,
-            key,
-            pem: signed.pem(),
-            chain,
-            is_root: issuer.is_none(),
-        }
+        Self { params, key, pem: signed.pem(), chain, is_root: issuer.is_none() }
     }
 
     fn as_issuer(&self) -> Issuer<'_, &KeyPair> {

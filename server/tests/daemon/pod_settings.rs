@@ -17,11 +17,7 @@ fn member(scratch: &Path) -> (Member, PathBuf) {
     fs::create_dir_all(&certificates).expect("a directory");
     let files = [("cert", "crt"), ("key", "key")]
         .map(|(flag, extension)| format!("--{flag}-file={}/server.{extension}", certificates.display()));
-    let member = Member::new(
-        scratch,
-        "cp1",
-        &[&files[0], &files[1], "--quota-backend-bytes=7000000"],
-    );
+    let member = Member::new(scratch, "cp1", &[&files[0], &files[1], "--quota-backend-bytes=7000000"]);
     (member, certificates.join("kelson"))
 }
 
@@ -32,18 +28,11 @@ fn write_settings(directory: &Path, text: &str) {
 
 /// Returns the quota of each start in the member's log, once it has served `count` times.
 async fn quotas(member: &Member, count: usize) -> Vec<u64> {
-    eventually("the member's start", async || {
-        member.log().matches(READY).count() == count
-    })
-    .await;
+    eventually("the member's start", async || member.log().matches(READY).count() == count).await;
     let log = member.log();
-    let lines = log
-        .lines()
-        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let starts = lines.filter(|line| line["msg"] == "starting an etcd server");
-    starts
-        .map(|line| line["quota-backend-bytes"].as_u64().expect("a quota"))
-        .collect()
+    starts.map(|line| line["quota-backend-bytes"].as_u64().expect("a quota")).collect()
 }
 
 #[tokio::test]
@@ -57,9 +46,7 @@ async fn a_requested_restart_reads_the_file_again_and_any_other_stop_is_final() 
         write_settings(&directory, text);
         let environment = fs::read(format!("/proc/{}/environ", member.process().unwrap().pid())).unwrap();
         let environment = String::from_utf8(environment).unwrap();
-        let start = environment
-            .split('\0')
-            .find_map(|pair| pair.strip_prefix("KELSON_POD_START="));
+        let start = environment.split('\0').find_map(|pair| pair.strip_prefix("KELSON_POD_START="));
         let start: serde_json::Value = serde_json::from_str(start.unwrap_or(r#"{"id": 0}"#)).unwrap();
         fs::write(directory.join(".restart"), start["id"].to_string()).unwrap();
         member.signal(libc::SIGTERM);
@@ -85,10 +72,7 @@ async fn a_mistake_in_the_file_is_named_and_a_program_in_its_place_is_no_mistake
     let (mut member, directory) = member(scratch.path());
     write_settings(&directory, "export AWS_SECRET_ACCESS_KEY=hidden\n");
     let log = member.refusal(Path::new(KELSON)).await;
-    assert!(
-        log.contains("kelson.env: line 1 begins with `export`") && !log.contains("hidden"),
-        "{log}"
-    );
+    assert!(log.contains("kelson.env: line 1 begins with `export`") && !log.contains("hidden"), "{log}");
     fs::remove_dir_all(&directory).unwrap();
     fs::write(&directory, "").unwrap();
     member.start(Path::new(KELSON), &[]);

@@ -30,10 +30,7 @@ pub fn command(arguments: &[String]) -> Command {
 pub async fn run_without_space(arguments: &[String]) -> Ended {
     let mut command = command(arguments);
     let no_room = || {
-        let none = libc::rlimit {
-            rlim_cur: 0,
-            rlim_max: 0,
-        };
+        let none = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
         // SAFETY: a plain system call with a pointer to a live value of the right type.
         match unsafe { libc::setrlimit(libc::RLIMIT_FSIZE, &raw const none) } {
             0 => Ok(()),
@@ -59,10 +56,7 @@ pub async fn run_owned(arguments: &[String], environment: &[(&str, &str)]) -> En
 }
 
 async fn ended(mut command: Command) -> Ended {
-    let output = tokio::time::timeout(PATIENCE, command.output())
-        .await
-        .expect("to end")
-        .expect("to run");
+    let output = tokio::time::timeout(PATIENCE, command.output()).await.expect("to end").expect("to run");
     Ended {
         code: output.status.code(),
         stdout: String::from_utf8(output.stdout).expect("text"),
@@ -82,11 +76,7 @@ impl Ports {
     pub fn free() -> Self {
         let ports = kelson_ports::free_ports(3).expect("a machine has free ports");
         let [client, peer, metrics] = ports.try_into().expect("as many as asked for");
-        Self {
-            client,
-            peer,
-            metrics,
-        }
+        Self { client, peer, metrics }
     }
 
     /// Flags of a member called `m` that is its whole cluster.
@@ -121,11 +111,7 @@ impl Daemon {
     pub fn spawn(mut command: Command) -> Self {
         let (child, log) = Process::spawn_piped(command.as_std_mut());
         let log = BufReader::new(ChildStderr::from_std(log).expect("a pipe")).lines();
-        Self {
-            child,
-            log,
-            seen: Vec::new(),
-        }
+        Self { child, log, seen: Vec::new() }
     }
 
     /// Starts a member that is its whole cluster and waits until it serves.
@@ -170,8 +156,7 @@ impl Daemon {
     pub async fn end(&mut self) -> ExitStatus {
         let end = async {
             while let Some(line) = self.log.next_line().await.expect("readable") {
-                self.seen
-                    .push(serde_json::from_str(&line).expect("a line of JSON"));
+                self.seen.push(serde_json::from_str(&line).expect("a line of JSON"));
             }
             eventually("its exit", async || self.child.exit_status()).await
         };
@@ -198,18 +183,12 @@ pub async fn healthy(port: u16) {
 /// Sets the soft limit on `resource` of a running child process.
 #[cfg(target_os = "linux")]
 pub fn set_soft_limit(pid: libc::pid_t, resource: libc::__rlimit_resource_t, soft: u64) {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: each pointer is null or to a live value of the right type.
     unsafe {
         assert_eq!(libc::prlimit(pid, resource, std::ptr::null(), &raw mut limit), 0);
         limit.rlim_cur = soft;
-        assert_eq!(
-            libc::prlimit(pid, resource, &raw const limit, std::ptr::null_mut()),
-            0
-        );
+        assert_eq!(libc::prlimit(pid, resource, &raw const limit, std::ptr::null_mut()), 0);
     }
 }
 

@@ -19,10 +19,7 @@ fn fatal_error(ended: &Ended) -> String {
         serde_json::from_str(ended.stderr.lines().last().expect("a line")).expect("a line of JSON");
     assert_eq!(last["level"], "fatal");
     let error = last["error"].as_str().expect("a text");
-    assert_eq!(
-        last["msg"],
-        format!("failed to start: {}", error.replace(char::is_control, " "))
-    );
+    assert_eq!(last["msg"], format!("failed to start: {}", error.replace(char::is_control, " ")));
     error.to_owned()
 }
 
@@ -44,31 +41,12 @@ async fn a_port_in_use_leaves_no_data_behind() {
     let taken = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = taken.local_addr().unwrap().port();
     let scratch = tempfile::tempdir().unwrap();
-    for ports in [
-        Ports {
-            client: port,
-            ..Ports::free()
-        },
-        Ports {
-            metrics: port,
-            ..Ports::free()
-        },
-    ] {
+    for ports in [Ports { client: port, ..Ports::free() }, Ports { metrics: port, ..Ports::free() }] {
         let error = refusal(&ports.flags(scratch.path())).await;
-        assert_eq!(
-            error,
-            format!("listen tcp 127.0.0.1:{port}: bind: address already in use")
-        );
+        assert_eq!(error, format!("listen tcp 127.0.0.1:{port}: bind: address already in use"));
         assert_eq!(entries(scratch.path()), 0);
     }
-    let error = refusal(
-        &Ports {
-            peer: port,
-            ..Ports::free()
-        }
-        .flags(scratch.path()),
-    )
-    .await;
+    let error = refusal(&Ports { peer: port, ..Ports::free() }.flags(scratch.path())).await;
     assert!(error.contains(&port.to_string()), "{error}");
 }
 
@@ -105,10 +83,7 @@ async fn contradictory_founding_flags_are_refused() {
     let mut flags = Ports::free().flags(scratch.path());
     flags.push("--initial-cluster=other=http://127.0.0.1:1".to_owned());
     let error = refusal(&flags).await;
-    assert_eq!(
-        error,
-        "couldn't find local name \"m\" in the initial cluster configuration"
-    );
+    assert_eq!(error, "couldn't find local name \"m\" in the initial cluster configuration");
 }
 
 #[tokio::test]
@@ -117,14 +92,8 @@ async fn one_name_twice_or_one_url_twice_is_refused() {
     let ports = Ports::free();
     let own = format!("m=http://127.0.0.1:{}", ports.peer);
     for (others, reason) in [
-        (
-            format!("{own},x=http://127.0.0.1:{}", ports.peer),
-            "has duplicate url",
-        ),
-        (
-            format!("{own},m=http://127.0.0.1:1"),
-            "but missing from --initial-advertise-peer-urls",
-        ),
+        (format!("{own},x=http://127.0.0.1:{}", ports.peer), "has duplicate url"),
+        (format!("{own},m=http://127.0.0.1:1"), "but missing from --initial-advertise-peer-urls"),
     ] {
         let mut flags = ports.flags(scratch.path());
         flags.push(format!("--initial-cluster={others}"));

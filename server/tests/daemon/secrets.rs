@@ -16,11 +16,7 @@ const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 async fn log_in(member: &Member, name: &str, password: &str) -> Option<String> {
     let (name, password) = (name.to_owned(), password.to_owned());
-    let response = member
-        .client()
-        .auth()
-        .authenticate(AuthenticateRequest { name, password })
-        .await;
+    let response = member.client().auth().authenticate(AuthenticateRequest { name, password }).await;
     Some(response.ok()?.into_inner().token)
 }
 
@@ -32,26 +28,16 @@ async fn a_secret_in_place_of_its_path_is_refused_and_not_shown() {
         ("encryption-key-command", KEY),
         ("key-file", "-----BEGIN PRIVATE KEY-----"),
         ("auth-root-password-file", "hunter/2"),
-        (
-            "auth-token",
-            "jwt,sign-method=ES256,priv-key=-----BEGIN PRIVATE KEY-----",
-        ),
+        ("auth-token", "jwt,sign-method=ES256,priv-key=-----BEGIN PRIVATE KEY-----"),
         ("encryption-key-command", &format!("# keys\n{KEY}")),
     ] {
         let mut member = Member::new(scratch.path(), "m", &[&format!("--{flag}={secret}")]);
         let log = member.refusal(Path::new(KELSON)).await;
-        assert!(
-            log.contains(" itself") && !log.contains(secret) && !log.contains(KEY),
-            "{log}"
-        );
+        assert!(log.contains(" itself") && !log.contains(secret) && !log.contains(KEY), "{log}");
     }
     let export = ["snapshot", "export", "f", "--data-dir=d"];
     let ended = run(&export, &[("ETCD_ENCRYPTION_KEY_FILE", KEY)]).await;
-    assert!(
-        ended.stderr.contains("not the key itself") && !ended.stderr.contains(KEY),
-        "{}",
-        ended.stderr
-    );
+    assert!(ended.stderr.contains("not the key itself") && !ended.stderr.contains(KEY), "{}", ended.stderr);
 }
 
 #[tokio::test]
@@ -68,11 +54,7 @@ async fn a_password_file_has_one_line_without_invisible_ends_unless_root_exists(
         ("the secret\u{200b}\n".as_bytes(), "invisible character"),
     ] {
         save(text);
-        assert!(
-            member.refusal(Path::new(KELSON)).await.contains(words),
-            "{}",
-            member.log()
-        );
+        assert!(member.refusal(Path::new(KELSON)).await.contains(words), "{}", member.log());
     }
     for text in ["\u{feff}the secret\r\n", "ignored\nignored\n", "ignored \n"] {
         save(text.as_bytes());
@@ -116,22 +98,14 @@ async fn a_user_name_cannot_control_the_terminal_that_shows_the_log() {
     let (mut member, name) = (Member::new(scratch.path(), "m", &[]), "eve\u{9b}2J\u{202e}");
     member.start(Path::new(KELSON), &[]);
     member.ready().await;
-    let user = AuthUserAddRequest {
-        name: name.into(),
-        password: "right".into(),
-        ..Default::default()
-    };
+    let user = AuthUserAddRequest { name: name.into(), password: "right".into(), ..Default::default() };
     member.client().auth().user_add(user).await.unwrap();
     member.stop().await;
     member.start(Path::new(KELSON), &["--auth-root-password-file=password"]);
     member.ready().await;
     assert_eq!(log_in(&member, name, "wrong").await, None);
     member.logs("invalid password").await;
-    assert!(
-        member.log().contains("eve") && member.log().is_ascii(),
-        "{}",
-        member.log()
-    );
+    assert!(member.log().contains("eve") && member.log().is_ascii(), "{}", member.log());
 }
 
 #[tokio::test]
@@ -191,30 +165,18 @@ async fn a_restore_encrypts_with_the_key_in_the_members_variable() {
     fs::write(scratch.path().join("keys"), format!("\u{feff}{KEY}\r\n")).unwrap();
     let kelson = |line: &str, keys: &str| {
         let mut command = command_in(Path::new(KELSON), scratch.path());
-        outcome(
-            command
-                .args(line.split(' '))
-                .env("ETCD_ENCRYPTION_KEY_FILE", keys),
-        )
+        outcome(command.args(line.split(' ')).env("ETCD_ENCRYPTION_KEY_FILE", keys))
     };
     let mut member = Member::new(scratch.path(), "m", &[]);
     member.start(Path::new(KELSON), &[]);
     member.ready().await;
     // None of these needs a key, so one that cannot be read is harmless.
-    kelson(
-        &format!("--endpoints {} snapshot save f", member.endpoint()),
-        "missing",
-    )
-    .unwrap();
+    kelson(&format!("--endpoints {} snapshot save f", member.endpoint()), "missing").unwrap();
     kelson("snapshot status f", "missing").unwrap();
     member.stop().await;
     kelson("db-hash --data-dir m", "missing").unwrap();
     kelson("snapshot restore f --data-dir d", "missing").unwrap_err();
-    assert!(
-        kelson("snapshot restore f --data-dir d", "keys")
-            .unwrap()
-            .contains("encrypted with key")
-    );
+    assert!(kelson("snapshot restore f --data-dir d", "keys").unwrap().contains("encrypted with key"));
     kelson("db-hash --data-dir d", "keys").unwrap();
     assert!(kelson("db-hash --data-dir d", "").unwrap_err().contains("key"));
 }
@@ -224,25 +186,16 @@ async fn a_restore_encrypts_with_the_key_in_the_members_variable() {
 async fn a_key_command_ends_with_the_member() {
     let scratch = tempfile::tempdir().unwrap();
     let command = "--encryption-key-command=sh -c 'echo $$ > pid; exec sleep 600' | cat";
-    let (mut member, file) = (
-        Member::new(scratch.path(), "m", &[command]),
-        scratch.path().join("pid"),
-    );
+    let (mut member, file) = (Member::new(scratch.path(), "m", &[command]), scratch.path().join("pid"));
     for signal in [libc::SIGTERM, libc::SIGKILL] {
         fs::write(&file, "").unwrap();
         member.start(Path::new(KELSON), &[]);
-        let pid: u32 = eventually("the command", async || {
-            fs::read_to_string(&file).ok()?.trim().parse().ok()
-        })
-        .await;
+        let pid: u32 =
+            eventually("the command", async || fs::read_to_string(&file).ok()?.trim().parse().ok()).await;
         member.signal(signal);
         member.ended().await;
         // A zombie has no command line.
-        let has_ended = async || {
-            fs::read(format!("/proc/{pid}/cmdline"))
-                .unwrap_or_default()
-                .is_empty()
-        };
+        let has_ended = async || fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default().is_empty();
         eventually("the end of the command", has_ended).await;
     }
 }
@@ -253,13 +206,7 @@ async fn a_key_command_can_ask_at_the_terminal() {
     // SAFETY: the two pointers are to live integers, which become descriptors that nothing else owns.
     let (mut keyboard, terminal) = unsafe {
         assert_eq!(
-            libc::openpty(
-                &raw mut keyboard,
-                &raw mut terminal,
-                null_mut(),
-                null_mut(),
-                null_mut()
-            ),
+            libc::openpty(&raw mut keyboard, &raw mut terminal, null_mut(), null_mut(), null_mut()),
             0
         );
         (File::from_raw_fd(keyboard), File::from_raw_fd(terminal))
@@ -267,12 +214,7 @@ async fn a_key_command_can_ask_at_the_terminal() {
     let scratch = tempfile::tempdir().unwrap();
     let command = "--encryption-key-command=read -r first; read -r rest < /dev/tty; echo $first$rest";
     let mut member = Member::new(scratch.path(), "m", &[command]);
-    member.start_with(
-        member
-            .command(Path::new("setsid"))
-            .args(["--ctty", KELSON])
-            .stdin(terminal),
-    );
+    member.start_with(member.command(Path::new("setsid")).args(["--ctty", KELSON]).stdin(terminal));
     writeln!(keyboard, "{}\n{}", &KEY[..9], &KEY[9..]).unwrap();
     member.ready().await;
 }

@@ -49,11 +49,7 @@ impl Authority {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("well made");
         let certificate = directory.join(format!("{name}.crt"));
         fs::write(&certificate, params.self_signed(&key).expect("well made").pem()).expect("writable");
-        Self {
-            directory: directory.to_owned(),
-            issuer: Issuer::new(params, key),
-            certificate,
-        }
+        Self { directory: directory.to_owned(), issuer: Issuer::new(params, key), certificate }
     }
 
     pub fn issue(&self, name: &str) -> Pair {
@@ -65,10 +61,8 @@ impl Authority {
         let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(hosts).expect("well made");
         params.distinguished_name.push(DnType::CommonName, name);
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         change(&mut params);
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("well made");
         let pair = Pair {
@@ -77,10 +71,7 @@ impl Authority {
         };
         // The certificate last and both anew, as tools that rotate certificates do.
         replace(&pair.key, key.serialize_pem());
-        replace(
-            &pair.certificate,
-            params.signed_by(&key, &self.issuer).expect("well made").pem(),
-        );
+        replace(&pair.certificate, params.signed_by(&key, &self.issuer).expect("well made").pem());
         pair
     }
 
@@ -123,9 +114,7 @@ fn client_tls(flags: &mut [String], server: &Pair, authority: &Authority) -> Vec
 
 pub fn connector(authority: &Authority, pair: Option<&Pair>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
-    roots
-        .add(CertificateDer::from_pem_file(&authority.certificate).expect("well made"))
-        .expect("well made");
+    roots.add(CertificateDer::from_pem_file(&authority.certificate).expect("well made")).expect("well made");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -146,9 +135,7 @@ pub fn connector(authority: &Authority, pair: Option<&Pair>) -> TlsConnector {
 
 pub async fn shake_hands(port: u16, connector: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    connector
-        .connect(ServerName::try_from("127.0.0.1").expect("well made"), stream)
-        .await
+    connector.connect(ServerName::try_from("127.0.0.1").expect("well made"), stream).await
 }
 
 pub async fn channel(port: u16, connector: TlsConnector) -> Result<Channel, tonic::transport::Error> {
@@ -156,18 +143,11 @@ pub async fn channel(port: u16, connector: TlsConnector) -> Result<Channel, toni
         let connector = connector.clone();
         async move { shake_hands(port, &connector).await.map(TokioIo::new) }
     });
-    Endpoint::from_static("https://127.0.0.1")
-        .timeout(PATIENCE)
-        .connect_with_connector(connect)
-        .await
+    Endpoint::from_static("https://127.0.0.1").timeout(PATIENCE).connect_with_connector(connect).await
 }
 
 pub async fn put(channel: &Channel, key: String) -> Result<(), tonic::Status> {
-    let request = PutRequest {
-        key: key.into_bytes().into(),
-        value: "v".into(),
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key: key.into_bytes().into(), value: "v".into(), ..PutRequest::default() };
     KvClient::new(channel.clone()).put(request).await.map(|_| ())
 }
 
@@ -248,14 +228,9 @@ async fn a_revoked_client_does_not_come_back_by_resuming_its_session() {
     put(&before, "before".to_owned()).await.unwrap();
 
     ours.revoke(77);
-    assert!(
-        !is_let_in(ports.client, &ours, Some(&client)).await,
-        "without a session"
-    );
+    assert!(!is_let_in(ports.client, &ours, Some(&client)).await, "without a session");
     let again = match channel(ports.client, connector).await {
-        Ok(channel) => put(&channel, "again".to_owned())
-            .await
-            .map_err(|status| status.to_string()),
+        Ok(channel) => put(&channel, "again".to_owned()).await.map_err(|status| status.to_string()),
         Err(error) => Err(error.to_string()),
     };
     assert!(again.is_err(), "with a session");
@@ -278,13 +253,7 @@ async fn a_name_list_decides_among_trusted_clients() {
     assert!(is_let_in(ports.client, &ours, Some(&admin)).await);
     assert!(!is_let_in(ports.client, &ours, Some(&ours.issue("other"))).await);
     let line = daemon.line("rejected connection on client endpoint").await;
-    assert!(
-        line["error"]
-            .as_str()
-            .unwrap()
-            .contains("client certificate authentication failed"),
-        "{line}"
-    );
+    assert!(line["error"].as_str().unwrap().contains("client certificate authentication failed"), "{line}");
     daemon.stop().await;
 }
 
@@ -315,14 +284,8 @@ async fn certificates_rotate_while_clients_are_served() {
     let key = scratch.path().join("server.key");
     let good_key = fs::read_to_string(&key).unwrap();
     replace(&key, fs::read_to_string(&spare.key).unwrap());
-    assert_eq!(
-        certificate(ports.client, &connector).await,
-        before,
-        "the pair does not fit"
-    );
-    daemon
-        .line("failed to reload the certificate; the previous one stays in use")
-        .await;
+    assert_eq!(certificate(ports.client, &connector).await, before, "the pair does not fit");
+    daemon.line("failed to reload the certificate; the previous one stays in use").await;
     replace(&key, &good_key);
 
     ours.issue("server");
@@ -352,10 +315,8 @@ impl SecureCluster {
     async fn start(scratch: &Path, authority: &Authority) -> Self {
         let ports = [(); 3].map(|()| Ports::free());
         let names = Self::NAMES.iter().zip(ports);
-        let cluster: Vec<String> = names
-            .clone()
-            .map(|(name, ports)| format!("{name}=https://127.0.0.1:{}", ports.peer))
-            .collect();
+        let cluster: Vec<String> =
+            names.clone().map(|(name, ports)| format!("{name}=https://127.0.0.1:{}", ports.peer)).collect();
         let flags = names.map(|(name, ports)| {
             let (server, peer) = Self::issue(authority, name);
             let mut flags = ports.flags(&scratch.join(name));
@@ -381,19 +342,12 @@ impl SecureCluster {
         for member in &mut members {
             member.line("serving client traffic securely").await;
         }
-        Self {
-            ports,
-            flags,
-            members,
-        }
+        Self { ports, flags, members }
     }
 
     /// A member's pairs for clients and for peers, in place of those that are there.
     fn issue(authority: &Authority, name: &str) -> (Pair, Pair) {
-        (
-            authority.issue(&format!("server-{name}")),
-            authority.issue(&format!("peer-{name}")),
-        )
+        (authority.issue(&format!("server-{name}")), authority.issue(&format!("peer-{name}")))
     }
 
     async fn stop(self) {
@@ -413,10 +367,7 @@ async fn three_members_talk_over_mutual_tls_and_refuse_a_stranger() {
     let first = channel(all[0].client, connector.clone()).await.unwrap();
     put(&first, "through-a".to_owned()).await.unwrap();
     let last = channel(all[2].client, connector).await.unwrap();
-    let read = RangeRequest {
-        key: "through-a".into(),
-        ..RangeRequest::default()
-    };
+    let read = RangeRequest { key: "through-a".into(), ..RangeRequest::default() };
     let reply = KvClient::new(last).range(read).await.unwrap().into_inner();
     assert_eq!(reply.count, 1);
 
@@ -426,9 +377,7 @@ async fn three_members_talk_over_mutual_tls_and_refuse_a_stranger() {
     let stranger = self::connector(&ours, Some(&foreign.issue("stranger")));
     // TLS 1.3 lets the client believe it is in; the member knows better.
     let _ = shake_hands(all[1].peer, &stranger).await;
-    cluster.members[1]
-        .line("rejected connection on peer endpoint")
-        .await;
+    cluster.members[1].line("rejected connection on peer endpoint").await;
     assert!(rejections(all[1], "peer").await > before);
     cluster.stop().await;
 }
@@ -486,12 +435,7 @@ async fn all_certificates_rotate_under_load_without_an_error() {
     last.stop().await;
     let mut last = Daemon::start(&cluster.flags[2], &[]);
     last.line("serving client traffic securely").await;
-    put(
-        &channel(ports[2].client, connector).await.unwrap(),
-        "anew".to_owned(),
-    )
-    .await
-    .unwrap();
+    put(&channel(ports[2].client, connector).await.unwrap(), "anew".to_owned()).await.unwrap();
     cluster.members.push(last);
     cluster.stop().await;
 }
@@ -516,9 +460,7 @@ async fn write_on(
         if !keeps {
             connection = connect().await.map_err(|error| told(&error))?;
         }
-        put(&connection, format!("through-{port}"))
-            .await
-            .map_err(|status| told(&status))?;
+        put(&connection, format!("through-{port}")).await.map_err(|status| told(&status))?;
         puts.send_modify(|puts| puts[current] += 1);
     }
 }
@@ -542,15 +484,11 @@ async fn certificates_of_their_own_making_are_enough_to_encrypt() {
         key: data_dir.join("fixtures/client/key.pem"),
     };
     assert!(data_dir.join("fixtures/peer/cert.pem").exists());
-    let itself = Authority {
-        certificate: made.certificate.clone(),
-        ..Authority::new(scratch.path(), "unused")
-    };
+    let itself =
+        Authority { certificate: made.certificate.clone(), ..Authority::new(scratch.path(), "unused") };
     // A certificate that is its own authority cannot be verified by this client; that it is shown is enough.
     let shown = shake_hands(ports.client, &connector(&itself, None)).await;
-    let text = shown
-        .map(|_| String::new())
-        .unwrap_or_else(|error| error.to_string());
+    let text = shown.map(|_| String::new()).unwrap_or_else(|error| error.to_string());
     assert!(text.is_empty() || text.contains("CaUsedAsEndEntity"), "{text}");
     let before = fs::read(&made.certificate).unwrap();
     daemon.stop().await;
@@ -584,10 +522,7 @@ async fn a_unix_socket_serves_clients_and_goes_with_the_member() {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
-    let channel = Endpoint::from_static("http://localhost")
-        .connect_with_connector(connect)
-        .await
-        .unwrap();
+    let channel = Endpoint::from_static("http://localhost").connect_with_connector(connect).await.unwrap();
     put(&channel, "over-a-socket".to_owned()).await.unwrap();
     daemon.stop().await;
     assert!(!socket.exists());
@@ -611,26 +546,13 @@ async fn a_start_without_usable_certificates_says_what_is_missing() {
     let cert = format!("--cert-file={}", server.certificate.display());
     let key = format!("--key-file={}", server.key.display());
     for (more, words) in [
-        (
-            vec![],
-            "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1",
-        ),
-        (
-            vec![cert.clone()],
-            "KeyFile and CertFile must both be present[key: , cert: ",
-        ),
+        (vec![], "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1"),
+        (vec![cert.clone()], "KeyFile and CertFile must both be present[key: , cert: "),
         (
             vec![cert.clone(), format!("--key-file={}", other.key.display())],
             "private key does not match public key",
         ),
-        (
-            vec![
-                cert.clone(),
-                key.clone(),
-                "--trusted-ca-file=/nowhere/ca.crt".to_owned(),
-            ],
-            "/nowhere/ca.crt",
-        ),
+        (vec![cert.clone(), key.clone(), "--trusted-ca-file=/nowhere/ca.crt".to_owned()], "/nowhere/ca.crt"),
         (
             vec![cert.clone(), key.clone(), "--tls-min-version=TLS1.1".to_owned()],
             r#"unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)"#,
@@ -639,10 +561,7 @@ async fn a_start_without_usable_certificates_says_what_is_missing() {
             vec![cert.clone(), key.clone(), "--cipher-suites=ROT13".to_owned()],
             r#"unexpected TLS cipher suite \"ROT13\""#,
         ),
-        (
-            vec![cert, key, "--client-cert-auth".to_owned()],
-            "--client-cert-auth needs --trusted-ca-file",
-        ),
+        (vec![cert, key, "--client-cert-auth".to_owned()], "--client-cert-auth needs --trusted-ca-file"),
     ] {
         let flags: Vec<String> = https.iter().chain(&more).cloned().collect();
         let ended = crate::daemon::process::run_owned(&flags, &[]).await;

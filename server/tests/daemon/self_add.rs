@@ -24,10 +24,7 @@ struct Pods {
 
 impl Pods {
     fn new(founders: usize) -> Self {
-        let (scratch, root) = (
-            tempfile::tempdir().expect("scratch space"),
-            Certificate::root("root", sound),
-        );
+        let (scratch, root) = (tempfile::tempdir().expect("scratch space"), Certificate::root("root", sound));
         Self {
             tls: tls_flags(scratch.path(), "peer-", &root.leaf(sound), &[root]),
             ports: [(); 4].map(|()| Ports::free()),
@@ -55,20 +52,14 @@ impl Pods {
     fn flags(&self, pod: usize, more: &[&str]) -> Vec<String> {
         let mut flags = self.ports[pod].flags(&self.volume(pod));
         use_https(&mut flags, "peer-urls");
-        let founders: Vec<_> = (0..self.founders)
-            .map(|pod| format!("m{pod}={}", self.peer_url(pod)))
-            .collect();
+        let founders: Vec<_> =
+            (0..self.founders).map(|pod| format!("m{pod}={}", self.peer_url(pod))).collect();
         flags.extend([
             format!("--name=m{pod}"),
             format!("--initial-cluster={}", founders.join(",")),
             "--self-heal".to_owned(),
         ]);
-        flags.extend(
-            self.tls
-                .iter()
-                .cloned()
-                .chain(more.iter().map(|flag| (*flag).to_owned())),
-        );
+        flags.extend(self.tls.iter().cloned().chain(more.iter().map(|flag| (*flag).to_owned())));
         flags
     }
 
@@ -80,63 +71,32 @@ impl Pods {
 
     /// Starts three members one after the other, so that the first leads.
     async fn three(&self, more: &[&str]) -> [Daemon; 3] {
-        [
-            self.serving(0, more).await,
-            self.serving(1, more).await,
-            self.serving(2, more).await,
-        ]
+        [self.serving(0, more).await, self.serving(1, more).await, self.serving(2, more).await]
     }
 
     async fn ids(&self) -> Vec<u64> {
-        let mut cluster = ClusterClient::connect(self.client_url(0))
-            .await
-            .expect("a member");
-        let list = cluster
-            .member_list(MemberListRequest { linearizable: true })
-            .await;
-        list.expect("a list")
-            .into_inner()
-            .members
-            .iter()
-            .map(|member| member.id)
-            .collect()
+        let mut cluster = ClusterClient::connect(self.client_url(0)).await.expect("a member");
+        let list = cluster.member_list(MemberListRequest { linearizable: true }).await;
+        list.expect("a list").into_inner().members.iter().map(|member| member.id).collect()
     }
 
     async fn shrink(&self, pods: &[usize], timeout: &str) -> Ended {
         let urls: Vec<_> = pods.iter().map(|pod| self.peer_url(*pod)).collect();
         let (endpoint, urls) = (self.client_url(0), urls.join(","));
-        run(
-            &[
-                "shrink",
-                "--endpoints",
-                &endpoint,
-                "--peer-urls",
-                &urls,
-                "--timeout",
-                timeout,
-            ],
-            &[],
-        )
-        .await
+        run(&["shrink", "--endpoints", &endpoint, "--peer-urls", &urls, "--timeout", timeout], &[]).await
     }
 }
 
 /// Waits until a member that has added itself is promoted, which its readiness shows.
 async fn votes(ports: Ports) {
-    eventually("a promotion", async || {
-        get(ports.client, "/readyz").await.0 == 200
-    })
-    .await;
+    eventually("a promotion", async || get(ports.client, "/readyz").await.0 == 200).await;
 }
 
 /// Reads the log until the member waits for a reason that has `words`.
 async fn waits_for(daemon: &mut Daemon, words: &str) {
     for _ in 0..8 {
         let line = daemon.line("waiting to join the cluster").await;
-        if line["reason"]
-            .as_str()
-            .is_some_and(|reason| reason.contains(words))
-        {
+        if line["reason"].as_str().is_some_and(|reason| reason.contains(words)) {
             return;
         }
     }
@@ -156,11 +116,7 @@ async fn a_cluster_grows_shrinks_and_grows_again_on_the_old_volumes() {
     assert_eq!(ids.len(), 3);
 
     let everyone = pods.shrink(&[0, 1, 2], "0s").await;
-    assert!(
-        everyone.stderr.contains("no running voter would be left"),
-        "{}",
-        everyone.stderr
-    );
+    assert!(everyone.stderr.contains("no running voter would be left"), "{}", everyone.stderr);
     // One member learns of its removal while it runs, and one at its next start.
     let [mut running, stopped] = others;
     stopped.stop().await;
@@ -175,10 +131,7 @@ async fn a_cluster_grows_shrinks_and_grows_again_on_the_old_volumes() {
     write(&pods.client_url(0), "after").await;
 
     for pod in [1, 2] {
-        let restarted = pods
-            .start(pod, &[SELF_ADD, "--self-add-instance=old"])
-            .end()
-            .await;
+        let restarted = pods.start(pod, &[SELF_ADD, "--self-add-instance=old"]).end().await;
         assert_eq!((restarted.code(), pods.ids().await.len()), (Some(0), 1));
     }
     let mut successors = Vec::new();
@@ -188,13 +141,7 @@ async fn a_cluster_grows_shrinks_and_grows_again_on_the_old_volumes() {
         assert!(pods.volume(pod).join("member.removed/identity").is_file());
     }
     let new_ids = pods.ids().await;
-    assert_eq!(
-        (
-            new_ids.len(),
-            new_ids.iter().filter(|id| ids.contains(id)).count()
-        ),
-        (3, 1)
-    );
+    assert_eq!((new_ids.len(), new_ids.iter().filter(|id| ids.contains(id)).count()), (3, 1));
 }
 
 #[tokio::test]
@@ -238,9 +185,7 @@ async fn the_data_of_a_removed_member_needs_no_key_and_is_named_as_unconverted()
         format!("--encryption-key-file={}", path.display())
     };
     let first = pods.serving(0, &[SELF_ADD]).await;
-    let mut removed = pods
-        .serving(1, &[SELF_ADD, "--self-add-instance=old", &key("B")])
-        .await;
+    let mut removed = pods.serving(1, &[SELF_ADD, "--self-add-instance=old", &key("B")]).await;
     assert_eq!(pods.shrink(&[1], "50s").await.code, Some(0));
     assert_eq!(removed.end().await.code(), Some(0));
 
@@ -250,11 +195,7 @@ async fn the_data_of_a_removed_member_needs_no_key_and_is_named_as_unconverted()
             "this copy of the data is not converted to the encryption key; delete it once you do not need it",
         )
         .await;
-    assert!(
-        warning["path"]
-            .as_str()
-            .is_some_and(|path| path.ends_with("member.removed"))
-    );
+    assert!(warning["path"].as_str().is_some_and(|path| path.ends_with("member.removed")));
     successor.line(READY).await;
     drop(first);
 }
@@ -270,25 +211,15 @@ async fn a_member_is_added_only_with_the_flag_on_both_sides_and_a_trusted_certif
     let elsewhere = tempfile::tempdir().unwrap();
     let foreign = Certificate::root("root", sound);
     let foreign = tls_flags(elsewhere.path(), "peer-", &foreign.leaf(sound), &[foreign]);
-    waits_for(
-        &mut pods.start(2, &[SELF_ADD, &foreign[0], &foreign[1]]),
-        "cannot fetch cluster info",
-    )
-    .await;
+    waits_for(&mut pods.start(2, &[SELF_ADD, &foreign[0], &foreign[1]]), "cannot fetch cluster info").await;
 
     // Without the flag, --initial-cluster still says whom to ask.
     let mut invited = pods.start(3, &[]);
     waits_for(&mut invited, "kelson member add m3").await;
     assert_eq!(pods.ids().await.len(), 1);
     let cluster = ClusterClient::connect(pods.client_url(0)).await.unwrap();
-    let request = MemberAddRequest {
-        peer_ur_ls: vec![pods.peer_url(3)],
-        is_learner: false,
-    };
-    eventually("an addition", async || {
-        cluster.clone().member_add(request.clone()).await.is_ok()
-    })
-    .await;
+    let request = MemberAddRequest { peer_ur_ls: vec![pods.peer_url(3)], is_learner: false };
+    eventually("an addition", async || cluster.clone().member_add(request.clone()).await.is_ok()).await;
     invited.line(READY).await;
 }
 
@@ -316,23 +247,14 @@ async fn a_majority_without_data_founds_nothing_while_a_listed_member_is_silent(
     let _survivor = pods.start(2, &[SELF_ADD]);
     for member in &mut wiped {
         waits_for(member, "has no quorum").await;
-        assert!(
-            member
-                .seen
-                .iter()
-                .all(|line| line["msg"] != "starting local member")
-        );
+        assert!(member.seen.iter().all(|line| line["msg"] != "starting local member"));
     }
 }
 
 #[tokio::test]
 async fn shrink_fails_while_the_cluster_is_down_and_a_surplus_host_exists() {
     let ended = Pods::new(1).shrink(&[1], "0s").await;
-    assert!(
-        ended.code == Some(1) && ended.stderr.contains("do not stop them"),
-        "{}",
-        ended.stderr
-    );
+    assert!(ended.code == Some(1) && ended.stderr.contains("do not stop them"), "{}", ended.stderr);
 }
 
 #[cfg(target_os = "linux")]
@@ -349,14 +271,8 @@ async fn shrink_holds_back_only_a_rolling_update_that_would_lose_the_quorum() {
         ([&up, &up, &down], "new", false),
         ([&elsewhere, &elsewhere, &elsewhere], "new", false),
     ] {
-        let arguments = [
-            "shrink",
-            "--timeout=0s",
-            "--settle=0s",
-            "--peer-urls=https://localhost:1",
-            "--endpoints",
-            &up,
-        ];
+        let arguments =
+            ["shrink", "--timeout=0s", "--settle=0s", "--peer-urls=https://localhost:1", "--endpoints", &up];
         let probed = probed.map(String::as_str).join(",");
         let variables = [
             ("KELSON_PROBE_URLS", probed.as_str()),
@@ -379,20 +295,11 @@ async fn shrink_lets_a_pod_without_data_go_while_there_is_no_cluster() {
     let mut empty = pods.start(1, &[SELF_ADD]);
     waits_for(&mut empty, "needs every member").await;
     let (endpoint, surplus) = (pods.client_url(0), pods.peer_url(1));
-    let arguments = [
-        "shrink",
-        "--timeout=0s",
-        "--endpoints",
-        &endpoint,
-        "--peer-urls",
-        &surplus,
-    ];
+    let arguments = ["shrink", "--timeout=0s", "--endpoints", &endpoint, "--peer-urls", &surplus];
     for (probed, code) in [(1, 0), (2, 1)] {
         let probed = pods.client_url(probed);
-        let variables = [
-            ("KELSON_DEPLOYED_PEER_URLS", surplus.as_str()),
-            ("KELSON_PROBE_URLS", probed.as_str()),
-        ];
+        let variables =
+            [("KELSON_DEPLOYED_PEER_URLS", surplus.as_str()), ("KELSON_PROBE_URLS", probed.as_str())];
         let ended = run(&arguments, &variables).await;
         assert_eq!(ended.code, Some(code), "{}", ended.stderr);
     }
@@ -405,11 +312,7 @@ async fn shrink_takes_no_member_from_the_environment() {
         &[("ETCDCTL_PEER_URLS", "https://127.0.0.1:1")],
     )
     .await;
-    assert!(
-        ended.stderr.contains("--peer-urls is required"),
-        "{}",
-        ended.stderr
-    );
+    assert!(ended.stderr.contains("--peer-urls is required"), "{}", ended.stderr);
 }
 
 #[tokio::test]
@@ -444,31 +347,17 @@ async fn shrink_names_a_surplus_member_without_a_quorum() {
 
 #[tokio::test]
 async fn shrink_refuses_a_release_from_before_a_restore() {
-    let arguments = [
-        "shrink",
-        "--timeout=0s",
-        "--endpoints=unix:none",
-        "--peer-urls=https://127.0.0.1:1",
-    ];
+    let arguments = ["shrink", "--timeout=0s", "--endpoints=unix:none", "--peer-urls=https://127.0.0.1:1"];
     for (target, words) in [
         ("0", "was restored"),
         ("999", "was restored"),
         ("1000", "do not stop them"),
         ("x", "invalid KELSON_TARGET_REVISION"),
     ] {
-        let ended = run(
-            &arguments,
-            &[
-                ("KELSON_RESTORED_REVISION", "1000"),
-                ("KELSON_TARGET_REVISION", target),
-            ],
-        )
-        .await;
-        assert!(
-            ended.code != Some(0) && ended.stderr.contains(words),
-            "{target}: {}",
-            ended.stderr
-        );
+        let ended =
+            run(&arguments, &[("KELSON_RESTORED_REVISION", "1000"), ("KELSON_TARGET_REVISION", target)])
+                .await;
+        assert!(ended.code != Some(0) && ended.stderr.contains(words), "{target}: {}", ended.stderr);
     }
 }
 
@@ -477,9 +366,7 @@ async fn shrink_logs_in_with_the_contents_of_the_password_file() {
     let pods = Pods::new(1);
     let file = pods.scratch.path().join("password");
     std::fs::write(&file, "secret\n").unwrap();
-    let _first = pods
-        .serving(0, &[&format!("--auth-root-password-file={}", file.display())])
-        .await;
+    let _first = pods.serving(0, &[&format!("--auth-root-password-file={}", file.display())]).await;
     let (endpoint, url) = (pods.client_url(0), pods.peer_url(1));
     let arguments = [
         "shrink",
@@ -503,10 +390,8 @@ async fn a_removal_is_refused_if_the_remaining_quorum_needs_a_stalled_disk() {
     let pods = Pods::new(1);
     let fail_points = format!("127.0.0.1:{}", pods.ports[3].client);
     let _first = pods.serving(0, &[SELF_ADD]).await;
-    let mut stalled = Daemon::start(
-        &pods.flags(1, &[SELF_ADD]),
-        &[("GOFAIL_HTTP", PathBuf::from(&fail_points))],
-    );
+    let mut stalled =
+        Daemon::start(&pods.flags(1, &[SELF_ADD]), &[("GOFAIL_HTTP", PathBuf::from(&fail_points))]);
     stalled.line(READY).await;
     let _third = pods.serving(2, &[SELF_ADD]).await;
     votes(pods.ports[2]).await;
@@ -519,12 +404,7 @@ async fn a_removal_is_refused_if_the_remaining_quorum_needs_a_stalled_disk() {
     assert!(refused.stderr.contains("unhealthy cluster"), "{}", refused.stderr);
     write(&pods.client_url(0), "after").await;
     let repaired = pods.shrink(&[1], "40s").await;
-    assert_eq!(
-        (repaired.code, pods.ids().await.len()),
-        (Some(0), 2),
-        "{}",
-        repaired.stderr
-    );
+    assert_eq!((repaired.code, pods.ids().await.len()), (Some(0), 2), "{}", repaired.stderr);
 }
 
 #[tokio::test]
@@ -598,10 +478,7 @@ async fn a_peer_certificate_entitles_to_a_replacement() {
 
 #[tokio::test]
 async fn a_self_signed_certificate_entitles_to_no_replacement() {
-    let pods = Pods {
-        tls: vec!["--peer-auto-tls".to_owned()],
-        ..Pods::new(3)
-    };
+    let pods = Pods { tls: vec!["--peer-auto-tls".to_owned()], ..Pods::new(3) };
     let mut members = wipe_one_that_alone_has_self_heal(&pods).await;
     let is_refusal = |line: serde_json::Value| line.to_string().contains("runs without --self-heal");
     while !is_refusal(members[2].line("waiting to join the cluster").await) {}

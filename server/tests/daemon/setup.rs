@@ -45,9 +45,7 @@ impl Workstation {
 
     fn attempt(&self, script: &str) -> Result<String, String> {
         let mut shell = command("sh");
-        shell
-            .env_clear()
-            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        shell.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         let script = format!("umask 0; kelson() {{ '{KELSON}' \"$@\"; }}\n{script}");
         outcome(shell.args(["-ec", &script]).current_dir(self.0.path()))
     }
@@ -61,25 +59,16 @@ impl Workstation {
         let read = |path: &str| {
             let full = self.0.path().join(path);
             let mode = full.metadata().expect("it exists").permissions().mode() & 0o777;
-            (
-                path.to_owned(),
-                (mode, fs::read_to_string(full).unwrap_or_default()),
-            )
+            (path.to_owned(), (mode, fs::read_to_string(full).unwrap_or_default()))
         };
-        self.run("find . -mindepth 1 | cut -c 3-")
-            .lines()
-            .map(read)
-            .collect()
+        self.run("find . -mindepth 1 | cut -c 3-").lines().map(read).collect()
     }
 
     /// Returns the paths that `script` adds or changes.
     fn changes(&self, script: &str) -> String {
         let before = self.files();
         self.run(script);
-        let changed = self
-            .files()
-            .into_iter()
-            .filter(|(path, file)| before.get(path) != Some(file));
+        let changed = self.files().into_iter().filter(|(path, file)| before.get(path) != Some(file));
         Vec::from_iter(changed.map(|(path, _)| path)).join(" ")
     }
 
@@ -87,10 +76,7 @@ impl Workstation {
     /// in which it runs.
     fn changes_besides_logs(&self, script: &str) -> String {
         let changes = self.changes(script);
-        let paths: Vec<_> = changes
-            .split(' ')
-            .filter(|path| !path.ends_with("trust.log"))
-            .collect();
+        let paths: Vec<_> = changes.split(' ').filter(|path| !path.ends_with("trust.log")).collect();
         paths.join(" ")
     }
 
@@ -101,11 +87,9 @@ impl Workstation {
                 "cd c; openssl verify -x509_strict -CAfile {ca}-ca.crt -purpose {purpose} {rest}"
             ))
         };
-        for (ca, purpose, file) in [
-            ("peer", "sslserver", "peer"),
-            ("peer", "sslclient", "peer"),
-            ("client", "sslserver", "server"),
-        ] {
+        for (ca, purpose, file) in
+            [("peer", "sslserver", "peer"), ("peer", "sslclient", "peer"), ("client", "sslserver", "server")]
+        {
             verify(ca, purpose, &format!("{address} {member}/{file}.crt")).expect(file);
             let file = format!("c/{member}/{file}");
             assert_eq!(
@@ -134,29 +118,17 @@ fn every_file_is_private_and_no_two_clusters_share_a_secret() {
     let workstation =
         Workstation::after("for DIR in c d; do kelson init $DIR m1=10.0.0.1 --archive-url s3://b/p; done");
     let files = workstation.files();
-    assert!(
-        files.values().all(|(mode, _)| mode & 0o077 == 0),
-        "{:?}",
-        files.keys()
-    );
+    assert!(files.values().all(|(mode, _)| mode & 0o077 == 0), "{:?}", files.keys());
     let secrets = ["peer-ca.key", "client-ca.key", "archive.key", "root.key"]
         .map(|name| &files[&format!("c/{name}")].1);
     for (path, (_, text)) in files.iter().filter(|(path, _)| path.starts_with("c/m1/")) {
-        assert!(
-            secrets
-                .iter()
-                .all(|secret| !text.contains(secret.lines().nth(1).unwrap())),
-            "{path}"
-        );
+        assert!(secrets.iter().all(|secret| !text.contains(secret.lines().nth(1).unwrap())), "{path}");
     }
     assert!(workstation.run("cat c/.gitignore").contains("/*.db"));
     for name in ["data.keys", "archive.key", "peer-ca.key"] {
         assert_ne!(files[&format!("c/{name}")], files[&format!("d/{name}")]);
     }
-    assert_ne!(
-        workstation.run("grep TOKEN c/m1/kelson.env"),
-        workstation.run("grep TOKEN d/m1/kelson.env")
-    );
+    assert_ne!(workstation.run("grep TOKEN c/m1/kelson.env"), workstation.run("grep TOKEN d/m1/kelson.env"));
 }
 
 #[test]
@@ -173,16 +145,10 @@ fn openssl_accepts_new_and_renewed_certificates_strictly() {
             workstation.changes_besides_logs("kelson certs renew c"),
             "c/issued.json c/m1/peer.crt c/m1/server.crt c/m2/peer.crt c/m2/server.crt c/root.crt"
         );
-        assert_ne!(
-            workstation.run("openssl x509 -in c/root.crt -noout -serial"),
-            serial
-        );
+        assert_ne!(workstation.run("openssl x509 -in c/root.crt -noout -serial"), serial);
     }
     let list = workstation.run("kelson certs list c");
-    assert!(
-        list.ends_with(" days)   m2, db2.example.com, 127.0.0.1\n"),
-        "{list}"
-    );
+    assert!(list.ends_with(" days)   m2, db2.example.com, 127.0.0.1\n"), "{list}");
 }
 
 #[test]
@@ -193,19 +159,13 @@ fn the_commands_work_on_the_directory_of_release_0_6_0() {
     let workstation = Workstation::after(BY_HAND);
     let list = || workstation.run("kelson certs list c | sed 's/ .*)//; s/  */ /g'");
     let before = list();
-    assert!(
-        before.contains("m1/server.crt m1, 10.0.0.1, 127.0.0.1\n"),
-        "{before}"
-    );
+    assert!(before.contains("m1/server.crt m1, 10.0.0.1, 127.0.0.1\n"), "{before}");
     assert_eq!(
         workstation.changes_besides_logs("kelson certs renew c"),
         "c/issued.json c/m1/peer.crt c/m1/server.crt c/root.crt"
     );
     assert_eq!(list(), before);
-    assert_eq!(
-        workstation.changes("kelson certs client c app"),
-        "c/app.crt c/app.key c/issued.json"
-    );
+    assert_eq!(workstation.changes("kelson certs client c app"), "c/app.crt c/app.key c/issued.json");
     workstation.run("echo ETCD_WITNESS=true >> c/m1/kelson.env; kelson certs member c m2=10.0.0.2");
     workstation.verify("m1", "-verify_ip 10.0.0.1");
     workstation.verify("m2", "-verify_ip 10.0.0.2");
@@ -250,10 +210,7 @@ fn a_revocation_covers_every_certificate_of_one_client_and_outlasts_a_renewal() 
         )
     };
     let printed = workstation.run("kelson certs revoke c app 2>&1");
-    assert!(
-        printed.starts_with("Certificates of app on the revocation list: 3."),
-        "{printed}"
-    );
+    assert!(printed.starts_with("Certificates of app on the revocation list: 3."), "{printed}");
     assert_eq!(revoked(), "deleted.crt last.crt renewed.crt ");
     assert_eq!(workstation.changes("kelson certs revoke c app"), "");
     workstation.run("test ! -e c/app.key; test -e c/.revoked/app.1/app.key");
@@ -265,15 +222,9 @@ fn a_revocation_covers_every_certificate_of_one_client_and_outlasts_a_renewal() 
     assert_eq!(revoked(), "deleted.crt former-root.crt last.crt renewed.crt ");
     workstation.verify("m2", "-verify_ip 10.0.0.2");
     workstation.run("cmp c/client-ca.crl c/m2/client-ca.crl; grep -x ETCD_CLIENT_CRL_FILE=/etc/kelson/client-ca.crl c/m2/kelson.env");
-    assert_ne!(
-        workstation.run("cat c/root.key"),
-        workstation.run("cat c/.revoked/root.1/root.key")
-    );
+    assert_ne!(workstation.run("cat c/root.key"), workstation.run("cat c/.revoked/root.1/root.key"));
     let date = |command: &str| workstation.run(&format!("openssl {command} -noout | cut -d = -f 2"));
-    assert_eq!(
-        date("crl -in list.pem -nextupdate"),
-        date("x509 -in c/client-ca.crt -enddate")
-    );
+    assert_eq!(date("crl -in list.pem -nextupdate"), date("x509 -in c/client-ca.crt -enddate"));
 }
 
 #[test]
@@ -284,10 +235,7 @@ fn a_revocation_admits_that_an_older_directory_may_have_issued_more() {
     let workstation = Workstation::after(BY_HAND);
     let printed =
         workstation.run("kelson certs client c app; kelson certs renew c; kelson certs revoke c app 2>&1");
-    assert!(
-        printed.contains("is NOT revoked") && printed.contains("rotate-ca"),
-        "{printed}"
-    );
+    assert!(printed.contains("is NOT revoked") && printed.contains("rotate-ca"), "{printed}");
 }
 
 #[test]
@@ -359,11 +307,7 @@ fn a_wrong_url_or_secret_of_the_archive_is_corrected_by_a_second_run() {
         workstation.changes("AWS_SECRET_ACCESS_KEY=right kelson init c --archive-url s3://right"),
         "c/cluster.env c/m1/kelson.env c/m1/trust.log c/m2/kelson.env c/m2/trust.log"
     );
-    assert!(
-        !workstation
-            .run("cat c/cluster.env c/*/kelson.env")
-            .contains("wrong")
-    );
+    assert!(!workstation.run("cat c/cluster.env c/*/kelson.env").contains("wrong"));
     workstation.run("AWS_REGION=north kelson init c --archive-url s3://right");
     assert_eq!(workstation.run("grep RECIPIENT c/*/kelson.env"), recipients);
     assert_eq!(
@@ -382,9 +326,7 @@ fn an_archive_is_added_with_the_existing_key_and_its_text_stays_text() {
     );
     assert_eq!(changed, "c/cluster.env c/m1/kelson.env c/m1/trust.log");
     for (file, name) in [("cluster.env", "ARCHIVE"), ("m1/kelson.env", "ETCD_ARCHIVE_URL")] {
-        let printed = workstation.run(&format!(
-            "cd c; . ./{file}; echo \"${name} $AWS_SECRET_ACCESS_KEY\""
-        ));
+        let printed = workstation.run(&format!("cd c; . ./{file}; echo \"${name} $AWS_SECRET_ACCESS_KEY\""));
         assert_eq!(printed, "s3://b/`touch ran`; a \"$(touch ran)\" #\n");
     }
     assert!(!workstation.0.path().join("c/ran").exists());
@@ -418,41 +360,17 @@ fn a_mistake_in_the_directory_is_named_before_any_machine_is_contacted() {
         "kelson init c m1=a m2=b; mkdir bin; printf '#!/bin/sh\\ntouch contacted\\n' > bin/ssh; chmod +x bin/ssh",
     );
     for (mistake, words) in [
-        (
-            "echo ETCD_QUOTA_BACKEND_BYTES=8gigs >> m2/kelson.env",
-            "m2/kelson.env: invalid value",
-        ),
-        (
-            "echo ETCD_LOG_LEVL=warn >> m2/kelson.env",
-            "did you mean ETCD_LOG_LEVEL?",
-        ),
-        (
-            "echo 'ETCD_LOG_LEVEL=warn # quiet' >> m2/kelson.env",
-            "ends with a comment",
-        ),
-        (
-            "printf '\\302\\240ETCD_LOG_LEVEL=warn\\n' >> m2/kelson.env",
-            "no-break space",
-        ),
-        (
-            "echo ETCD_FORCE_NEW_CLUSTER=true >> m2/kelson.env",
-            "remove ETCD_FORCE_NEW_CLUSTER",
-        ),
-        (
-            "echo 'ETCD_DATA_DIR=/srv/$(id)' >> m2/kelson.env",
-            "must be an absolute path",
-        ),
+        ("echo ETCD_QUOTA_BACKEND_BYTES=8gigs >> m2/kelson.env", "m2/kelson.env: invalid value"),
+        ("echo ETCD_LOG_LEVL=warn >> m2/kelson.env", "did you mean ETCD_LOG_LEVEL?"),
+        ("echo 'ETCD_LOG_LEVEL=warn # quiet' >> m2/kelson.env", "ends with a comment"),
+        ("printf '\\302\\240ETCD_LOG_LEVEL=warn\\n' >> m2/kelson.env", "no-break space"),
+        ("echo ETCD_FORCE_NEW_CLUSTER=true >> m2/kelson.env", "remove ETCD_FORCE_NEW_CLUSTER"),
+        ("echo 'ETCD_DATA_DIR=/srv/$(id)' >> m2/kelson.env", "must be an absolute path"),
         ("cp m1/kelson.env m2", "ETCD_NAME must be m2"),
         ("echo junk >> m2/data.keys", "m2/data.keys: line 2"),
         ("cp peer-ca.key m2/backup.pem", "must never be deployed to a host"),
-        (
-            "echo SSH_USER=-oProxyCommand=id >> cluster.env",
-            "invalid SSH_USER",
-        ),
-        (
-            "echo \"MEMBERS='m1=a;id m2=b'\" >> cluster.env",
-            "not a valid SSH address",
-        ),
+        ("echo SSH_USER=-oProxyCommand=id >> cluster.env", "invalid SSH_USER"),
+        ("echo \"MEMBERS='m1=a;id m2=b'\" >> cluster.env", "not a valid SSH address"),
         ("rm -r m2", "lists m2"),
     ] {
         workstation.run(&format!("rm -rf d; cp -R c d; cd d; {mistake}"));
@@ -471,11 +389,7 @@ fn a_login_that_only_prints_a_banner_starts_no_cluster() {
     );
     let before = workstation.files();
     let error = workstation.attempt("PATH=$PWD/bin:$PATH; kelson cluster apply c --yes");
-    assert!(
-        error
-            .unwrap_err()
-            .contains("m1 is unreachable over SSH: the SSH login did not run the command")
-    );
+    assert!(error.unwrap_err().contains("m1 is unreachable over SSH: the SSH login did not run the command"));
     assert!(workstation.files() == before);
 }
 
@@ -488,10 +402,7 @@ fn files_with_crlf_are_read_and_edited_like_those_with_lf() {
         .run("echo SSH_USER=ubuntu >> c/cluster.env; kelson init c --archive-url file:///a; cp -R c lf");
     let to_crlf = r#"for FILE in c/cluster.env c/*/kelson.env; do
         awk '{ sub(/\r$/, ""); printf "%s\r\n", $0 }' $FILE > converted; mv converted $FILE; done"#;
-    for edit in [
-        "certs member $DIR m2=127.0.0.2",
-        "init $DIR --archive-url file:///b",
-    ] {
+    for edit in ["certs member $DIR m2=127.0.0.2", "init $DIR --archive-url file:///b"] {
         workstation.run(&format!("{to_crlf}; for DIR in c lf; do kelson {edit}; done"));
         assert_eq!(
             workstation.run("cat c/cluster.env c/*/kelson.env"),
@@ -511,18 +422,11 @@ fn a_file_that_cannot_be_read_is_not_taken_for_absent() {
         ("ln -s .rotations", "c/.rotations", issue),
         ("mkdir -p c/.rotations; ln -s 1", "c/.rotations/1", issue),
         ("truncate -s 17M", "c/root.crt", issue),
-        (
-            "truncate -s 17M",
-            "c/m1/server.crt",
-            "kelson certs member c m2=127.0.0.2",
-        ),
+        ("truncate -s 17M", "c/m1/server.crt", "kelson certs member c m2=127.0.0.2"),
         ("echo ETCDCTL_CERT=own >> c/cluster.env; mkdir", "c/own", revoke),
     ] {
         let workstation = Workstation::after(&format!("{ONE_MEMBER}; {fault} {path}"));
-        if !workstation
-            .attempt(command)
-            .is_err_and(|error| error.contains(path))
-        {
+        if !workstation.attempt(command).is_err_and(|error| error.contains(path)) {
             unreported.push(path);
         }
     }

@@ -28,20 +28,11 @@ async fn an_unspecified_address_serves_ipv4_and_ipv6() {
     }
     let scratch = tempfile::tempdir().unwrap();
     let (ports, split) = (Ports::free(), Ports::free().client);
-    let Ports {
-        client,
-        peer,
-        metrics,
-    } = ports;
+    let Ports { client, peer, metrics } = ports;
     let root = Certificate::root("root", sound);
     let mut flags = ports.flags(&scratch.path().join("data"));
     use_https(&mut flags, "peer-urls=");
-    flags.extend(tls_flags(
-        scratch.path(),
-        "peer-",
-        &root.leaf(sound),
-        std::slice::from_ref(&root),
-    ));
+    flags.extend(tls_flags(scratch.path(), "peer-", &root.leaf(sound), std::slice::from_ref(&root)));
     flags.extend([
         // On `split`, 0.0.0.0 must leave IPv6 to the other listener.
         format!("--listen-client-urls=http://0.0.0.0:{client},http://0.0.0.0:{split},http://[::1]:{split}"),
@@ -58,9 +49,7 @@ async fn an_unspecified_address_serves_ipv4_and_ipv6() {
         TcpStream::connect((host, peer)).await.unwrap();
     }
     // The listener sees ::ffff:127.0.0.1, and the certificate has 127.0.0.1.
-    exchange(peer, &root.leaf(sound).connector(&root), &hello())
-        .await
-        .unwrap();
+    exchange(peer, &root.leaf(sound).connector(&root), &hello()).await.unwrap();
 }
 
 #[tokio::test]
@@ -69,31 +58,21 @@ async fn an_address_that_is_listed_with_and_without_tls_serves_both() {
     let (ports, root) = (Ports::free(), Certificate::root("root", sound));
     let socket = scratch.path().join("socket");
     let mut flags = ports.flags(&scratch.path().join("data"));
-    flags.extend(tls_flags(
-        scratch.path(),
-        "",
-        &root.leaf(sound),
-        std::slice::from_ref(&root),
-    ));
+    flags.extend(tls_flags(scratch.path(), "", &root.leaf(sound), std::slice::from_ref(&root)));
     let (port, path) = (ports.client, socket.display());
     flags.push(format!(
         "--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port},unix:{path},unixs://{path}"
     ));
     let mut daemon = Daemon::start(&flags, &[]);
     daemon.line("serving client traffic securely").await;
-    daemon
-        .line("serving client traffic insecurely; this is strongly discouraged!")
-        .await;
+    daemon.line("serving client traffic insecurely; this is strongly discouraged!").await;
     healthy(ports.metrics).await;
 
     let tcp = async || TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let unix = async || UnixStream::connect(&socket).await.unwrap();
     // A client that has not chosen yet delays no other.
     let _silent = tcp().await;
-    let (connector, name) = (
-        root.leaf(sound).connector(&root),
-        ServerName::try_from("127.0.0.1").unwrap(),
-    );
+    let (connector, name) = (root.leaf(sound).connector(&root), ServerName::try_from("127.0.0.1").unwrap());
     assert_served(tcp().await).await;
     assert_served(unix().await).await;
     assert_served(connector.connect(name.clone(), tcp().await).await.unwrap()).await;
@@ -113,10 +92,7 @@ async fn members_talk_over_unix_sockets_with_and_without_tls() {
     for scheme in ["unix", "unixs"] {
         // etcd's form, which is a file in the working directory, and a path.
         let files = ["localhost:2380", "b.sock"].map(|name| scratch.path().join(name));
-        let urls = [
-            format!("{scheme}://localhost:2380"),
-            format!("{scheme}://{}", files[1].display()),
-        ];
+        let urls = [format!("{scheme}://localhost:2380"), format!("{scheme}://{}", files[1].display())];
         let mut members = [("a", &urls[0]), ("b", &urls[1])].map(|(name, url)| {
             let own = vec![
                 format!("--name={name}"),

@@ -43,10 +43,7 @@ impl Stalled {
         assert_eq!(full.map(|error| error.kind()), Some(ErrorKind::WouldBlock));
 
         let mut flags = ports.flags(&scratch.path().join("data"));
-        flags.push(format!(
-            "--log-outputs=stderr,stdout,{}",
-            scratch.path().join("log").display()
-        ));
+        flags.push(format!("--log-outputs=stderr,stdout,{}", scratch.path().join("log").display()));
         flags.extend_from_slice(more_flags);
         let child = command(&flags)
             .env("GOFAIL_FAILPOINTS", fail_points)
@@ -55,12 +52,7 @@ impl Stalled {
             .stderr(writer)
             .spawn()
             .expect("to start");
-        Self {
-            child,
-            ports,
-            pipe,
-            scratch,
-        }
+        Self { child, ports, pipe, scratch }
     }
 
     fn pid(&self) -> libc::pid_t {
@@ -69,8 +61,7 @@ impl Stalled {
 
     async fn exit(&mut self) -> ExitStatus {
         let exit = tokio::time::timeout(PATIENCE, self.child.wait()).await;
-        exit.expect("an exit in spite of the full pipe")
-            .expect("a status")
+        exit.expect("an exit in spite of the full pipe").expect("a status")
     }
 
     /// The content of the log file; empty until the member has created it.
@@ -89,10 +80,7 @@ async fn the_member_serves_and_stops_on_sigterm() {
     assert_eq!(member.exit().await.code(), Some(0));
     let log = member.log_file();
     assert!(log.contains("closed etcd server"), "{log}");
-    assert_eq!(
-        log.contains("failpoint print: raftBeforeSave"),
-        cfg!(debug_assertions)
-    );
+    assert_eq!(log.contains("failpoint print: raftBeforeSave"), cfg!(debug_assertions));
 }
 
 #[tokio::test]
@@ -143,11 +131,7 @@ async fn dropped_lines_are_counted_and_reported_when_the_reader_resumes() {
     let flags = [padding, vec!["--initial-cluster-token=t".to_owned()]].concat();
     let member = Stalled::start(&flags, "");
     healthy(member.ports.metrics).await;
-    assert_eq!(
-        metric(member.ports.metrics, DROPPED).await,
-        3,
-        "one for each output"
-    );
+    assert_eq!(metric(member.ports.metrics, DROPPED).await, 3, "one for each output");
     let is_ready = async || member.log_file().contains("ready to serve client requests");
     eventually("the file is written while the pipe is full", is_ready).await;
 

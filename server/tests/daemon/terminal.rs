@@ -48,12 +48,7 @@ impl Terminal {
         let shell = command_in(Path::new("setsid"), directory)
             .args(["--ctty", "env", "--default-signal"])
             .args(["bash", "--norc", "--noediting", "-i"])
-            .envs([
-                ("PS1", PROMPT),
-                ("TERM", "dumb"),
-                ("HISTFILE", ""),
-                ("LC_ALL", "C"),
-            ])
+            .envs([("PS1", PROMPT), ("TERM", "dumb"), ("HISTFILE", ""), ("LC_ALL", "C")])
             .env("TMPDIR", directory)
             .stdin(stream())
             .stdout(stream())
@@ -71,20 +66,14 @@ impl Terminal {
             }
         };
         std::thread::Builder::new().spawn(copy).expect("a thread");
-        let terminal = Self {
-            shell,
-            keyboard,
-            screen,
-        };
+        let terminal = Self { shell, keyboard, screen };
         terminal.read_until(PROMPT).await;
         terminal
     }
 
     /// Types `keys`.
     pub fn press(&self, keys: &str) {
-        (&self.keyboard)
-            .write_all(keys.as_bytes())
-            .expect("an open terminal");
+        (&self.keyboard).write_all(keys.as_bytes()).expect("an open terminal");
     }
 
     /// Types `line`, presses Enter, and skips the terminal's echo.

@@ -48,10 +48,7 @@ impl Tutorial {
     /// may first warn that it is reconnecting.
     async fn await_shown(&self, terminal: &Terminal, name: &str) {
         let before = terminal.read_until(self.outputs.block(name)).await;
-        assert!(
-            before.lines().all(|line| line.ends_with("reconnecting")),
-            "{before}"
-        );
+        assert!(before.lines().all(|line| line.ends_with("reconnecting")), "{before}");
     }
 
     /// Types the first line of the block `name` for the member `leader`, and waits for the other lines.
@@ -96,11 +93,7 @@ fn leader_in(status: &str) -> &str {
 async fn the_tutorial_shows_what_its_commands_print() {
     let page = std::fs::read_to_string(PAGE).unwrap();
     let [commands, outputs, dialogs] = ["sh", "text", "console"].map(|language| Page::new(&page, language));
-    let tutorial = Tutorial {
-        commands,
-        outputs,
-        dialogs,
-    };
+    let tutorial = Tutorial { commands, outputs, dialogs };
     let clone = tempfile::tempdir().unwrap();
     let cluster = Terminal::open(clone.path()).await;
     let client = Terminal::open(clone.path()).await;
@@ -119,10 +112,7 @@ async fn the_tutorial_shows_what_its_commands_print() {
     let endpoints = banner.split_once("ENDPOINTS=").unwrap().1.lines().next().unwrap();
     let with_endpoints = |name| tutorial.commands.block(name).replace(SHOWN_ENDPOINTS, endpoints);
 
-    assert_eq!(
-        run_lines(&client, &with_endpoints("2. Write and read keys 1")).await,
-        ""
-    );
+    assert_eq!(run_lines(&client, &with_endpoints("2. Write and read keys 1")).await, "");
     let output = tutorial.run(&client, "2. Write and read keys 2").await;
     tutorial.assert_shown("2. Write and read keys 1", &output);
 
@@ -147,10 +137,7 @@ async fn the_tutorial_shows_what_its_commands_print() {
     tutorial.assert_shown(&step(1), &tutorial.run(&client, &step(1)).await);
     tutorial.await_shown(&watcher, &step(2)).await;
     let diagnosis = tutorial.repeat_until_shown(&client, &step(2), &step(3)).await;
-    assert!(
-        diagnosis.contains(&format!("{leader} is unreachable")),
-        "{diagnosis}"
-    );
+    assert!(diagnosis.contains(&format!("{leader} is unreachable")), "{diagnosis}");
     tutorial.converse(&cluster, &step(2), leader).await;
     tutorial.repeat_until_shown(&client, &step(3), &step(4)).await;
 

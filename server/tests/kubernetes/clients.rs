@@ -61,16 +61,10 @@ async fn calls_that_go_round_the_members_read_what_the_call_before_wrote() {
         let writer = &registries[call % 3];
         let reader = &registries[(call + 1) % 3];
         let value = call.to_string();
-        expected = writer
-            .update(b"/registry/leases/n1", value.as_bytes(), expected, 0)
-            .await
-            .done();
+        expected = writer.update(b"/registry/leases/n1", value.as_bytes(), expected, 0).await.done();
         let (current, found) = reader.get(b"/registry/leases/n1").await;
         let found = found.expect("it was written");
-        assert_eq!(
-            (found.value.as_ref(), found.mod_revision),
-            (value.as_bytes(), expected)
-        );
+        assert_eq!((found.value.as_ref(), found.mod_revision), (value.as_bytes(), expected));
         assert!(current >= expected);
     }
 }
@@ -78,9 +72,7 @@ async fn calls_that_go_round_the_members_read_what_the_call_before_wrote() {
 async fn move_leader(cluster: &Cluster) {
     let leader = cluster.leader(0).await;
     let target = cluster.client((leader + 1) % 3).status().await.expect("status");
-    let request = pb::MoveLeaderRequest {
-        target_id: target.header.expect("header").member_id,
-    };
+    let request = pb::MoveLeaderRequest { target_id: target.header.expect("header").member_id };
     let moved = cluster.client(leader).maintenance().move_leader(request).await;
     moved.expect("leadership moves");
 }
@@ -122,9 +114,7 @@ async fn the_authority_of_a_request_may_be_another_member() {
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.endpoint(0))).expect("a URI");
     let origin = "http://first-of-the-list:2379".parse().expect("a URI");
     let channel = endpoint.origin(origin).timeout(PROMPTLY).connect_lazy();
-    let reply = kelson_proto::etcdserverpb::kv_client::KvClient::new(channel)
-        .range(single("k"))
-        .await;
+    let reply = kelson_proto::etcdserverpb::kv_client::KvClient::new(channel).range(single("k")).await;
     assert_eq!(reply.expect("served").into_inner().count, 0);
 }
 
@@ -134,9 +124,7 @@ async fn an_object_over_the_limit_is_refused_with_the_text_that_becomes_413() {
     let registry = Registry::at(cluster.client(0));
     let before = registry.current().await;
     let object = vec![b'x'; 1_600_000];
-    let refused = registry
-        .try_create(b"/registry/configmaps/ns/large", &object, 0)
-        .await;
+    let refused = registry.try_create(b"/registry/configmaps/ns/large", &object, 0).await;
     assert_refused(refused, Code::InvalidArgument, "etcdserver: request is too large");
     assert_eq!(registry.current().await, before);
 }
@@ -152,10 +140,7 @@ async fn a_write_that_nobody_can_commit_is_unavailable_and_nothing_else() {
     for follower in (0..3).filter(|index| *index != leader) {
         cluster.kill(follower);
     }
-    let status = registry
-        .try_create(b"/registry/pods/alone", b"", 0)
-        .await
-        .expect_err("nobody else has it");
+    let status = registry.try_create(b"/registry/pods/alone", b"", 0).await.expect_err("nobody else has it");
     assert_eq!(status.code(), Code::Unavailable, "{status}");
     let texts = [
         "etcdserver: request timed out",

@@ -27,11 +27,7 @@ struct Compactor {
 
 impl Compactor {
     fn of(registry: Registry) -> Self {
-        Self {
-            registry,
-            version: 0,
-            revision: 0,
-        }
+        Self { registry, version: 0, revision: 0 }
     }
 
     /// One tick. True if this apiserver won it.
@@ -85,10 +81,7 @@ async fn two_apiservers_share_the_work_and_keep_an_interval_of_history() {
         let prefix = b"/registry/pods/";
         let gone = writer.page(prefix, prefix, 10, horizon - 1).await;
         assert_refused(gone, Code::OutOfRange, COMPACTED);
-        writer
-            .page(prefix, prefix, 10, horizon)
-            .await
-            .expect("the compacted revision itself is there");
+        writer.page(prefix, prefix, 10, horizon).await.expect("the compacted revision itself is there");
         assert!(newest > first.revision.max(second.revision));
         ticked.push(first.revision.max(second.revision));
         assert_eq!(first.version, second.version);
@@ -120,17 +113,9 @@ async fn a_compaction_is_seen_at_once_by_reads_and_watches_of_the_member_that_an
     let registry = Registry::at(cluster.client(0));
     let first = registry.created("/registry/pods/a", "1").await;
     let second = registry.created("/registry/pods/b", "2").await;
-    registry
-        .client()
-        .compact(second)
-        .await
-        .expect("compaction succeeds");
+    registry.client().compact(second).await.expect("compaction succeeds");
     let prefix = b"/registry/pods/";
-    assert_refused(
-        registry.page(prefix, prefix, 1, first).await,
-        Code::OutOfRange,
-        COMPACTED,
-    );
+    assert_refused(registry.page(prefix, prefix, 1, first).await, Code::OutOfRange, COMPACTED);
     let mut watching = registry.client().watch();
     watching.created(watch_after(prefix, first - 1)).await;
     let reply = watching.next().await;
@@ -149,16 +134,10 @@ async fn the_key_is_watched_from_the_very_revision_that_was_read() {
     compactor.tick().await;
     let (read_at, _) = compactor.registry.get(KEY.as_bytes()).await;
     let mut watching = compactor.registry.client().watch();
-    let from_there = pb::WatchCreateRequest {
-        start_revision: read_at,
-        ..on_key(KEY)
-    };
+    let from_there = pb::WatchCreateRequest { start_revision: read_at, ..on_key(KEY) };
     watching.created(from_there).await;
     let told = events(&watching.next().await);
-    assert_eq!(
-        told.iter().map(short).collect::<Vec<_>>(),
-        [format!("PUT {KEY}=0 @{read_at}")]
-    );
+    assert_eq!(told.iter().map(short).collect::<Vec<_>>(), [format!("PUT {KEY}=0 @{read_at}")]);
     compactor.tick().await;
     let told = watching.events(1).await;
     assert_eq!(told, [format!("PUT {KEY}={read_at} @{}", read_at + 1)]);

@@ -13,10 +13,7 @@ const EVENTS: &[u8] = b"/registry/events/";
 fn on_lease(number: usize, lease: i64) -> Op {
     Op::RequestPut(pb::PutRequest {
         lease,
-        ..put(
-            &format!("/registry/events/ns/{number:04}"),
-            &format!("event {number}"),
-        )
+        ..put(&format!("/registry/events/ns/{number:04}"), &format!("event {number}"))
     })
 }
 
@@ -35,9 +32,7 @@ async fn a_lease_of_a_thousand_objects_ends_in_one_revision_with_all_their_last_
         let replies = registry.client().lease().lease_keep_alive(renewal).await;
         replies.unwrap().into_inner().message().await.unwrap();
     }
-    let kept = registry
-        .created("/registry/events/ns/kept", "without a lease")
-        .await;
+    let kept = registry.created("/registry/events/ns/kept", "without a lease").await;
     let watcher = Registry::at(cluster.client(1));
     let mut watching = watcher.client().watch();
     watching.created(watch_after(EVENTS, kept)).await;

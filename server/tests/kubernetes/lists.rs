@@ -15,9 +15,7 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 async fn create_pods(registry: &Registry, count: usize) -> i64 {
     let mut last = 0;
     for n in 0..count {
-        last = registry
-            .created(&format!("/registry/pods/ns/{n:05}"), "pod")
-            .await;
+        last = registry.created(&format!("/registry/pods/ns/{n:05}"), "pod").await;
     }
     last
 }
@@ -42,19 +40,13 @@ async fn pages_are_one_state_while_others_write() {
     let cluster = Cluster::three().await;
     let registry = Registry::at(cluster.client(0));
     create_pods(&registry, PODS_BEFORE).await;
-    registry
-        .created("/registry/podsecurity", "not in the prefix")
-        .await;
+    registry.created("/registry/podsecurity", "not in the prefix").await;
     let writer = Registry::at(cluster.client(1));
     let (mut page, mut from, mut pinned) = (None, PODS.to_vec(), 0);
     let mut seen = 0;
     for round in 0.. {
         let next = registry.page(&from, PODS, 50, pinned).await.expect("a page");
-        assert_eq!(
-            next.count,
-            i64::try_from(PODS_BEFORE - seen).expect("small"),
-            "what is left, then"
-        );
+        assert_eq!(next.count, i64::try_from(PODS_BEFORE - seen).expect("small"), "what is left, then");
         assert_eq!(next.more, !next.is_last());
         if pinned == 0 {
             pinned = next.revision;
@@ -64,12 +56,8 @@ async fn pages_are_one_state_while_others_write() {
         seen += next.objects.len();
         from = next.next();
         // Both before and behind where the next page begins.
-        writer
-            .created(&format!("/registry/pods/ns/00000-{round}"), "")
-            .await;
-        writer
-            .created(&format!("/registry/pods/ns/99999-{round}"), "")
-            .await;
+        writer.created(&format!("/registry/pods/ns/00000-{round}"), "").await;
+        writer.created(&format!("/registry/pods/ns/99999-{round}"), "").await;
         let is_last = next.is_last();
         page = Some(next);
         if is_last {
@@ -100,11 +88,7 @@ async fn a_continuation_behind_a_compaction_fails_and_goes_on_in_the_present() {
     create_pods(&registry, 20).await;
     let first = registry.page(PODS, PODS, 8, 0).await.expect("a page");
     let later = registry.created("/registry/pods/ns/99998", "").await;
-    registry
-        .client()
-        .compact(later)
-        .await
-        .expect("compaction succeeds");
+    registry.client().compact(later).await.expect("compaction succeeds");
     let next = first.next();
     let refused = registry.page(&next, PODS, 8, first.revision).await;
     assert_refused(refused, Code::OutOfRange, COMPACTED);
@@ -112,10 +96,7 @@ async fn a_continuation_behind_a_compaction_fails_and_goes_on_in_the_present() {
     let rest = registry.page(&next, PODS, 500, 0).await.expect("the rest");
     assert_eq!(rest.objects.len(), 20 - 8 + 1);
     assert_eq!(rest.revision, later);
-    let at = registry
-        .page(PODS, PODS, 500, later)
-        .await
-        .expect("the compacted revision itself is there");
+    let at = registry.page(PODS, PODS, 500, later).await.expect("the compacted revision itself is there");
     assert_eq!(at.count, 21);
 }
 
@@ -124,11 +105,7 @@ async fn a_revision_of_the_future_is_an_error_of_its_own() {
     let cluster = Cluster::single().await;
     let registry = Registry::at(cluster.client(0));
     let future = registry.current().await + 1;
-    assert_refused(
-        registry.page(PODS, PODS, 500, future).await,
-        Code::OutOfRange,
-        FUTURE,
-    );
+    assert_refused(registry.page(PODS, PODS, 500, future).await, Code::OutOfRange, FUTURE);
 }
 
 #[tokio::test]
@@ -136,23 +113,14 @@ async fn counts_and_keys_come_without_values() {
     let cluster = Cluster::single().await;
     let registry = Registry::at(cluster.client(0));
     create_pods(&registry, 12).await;
-    let counted = pb::RangeRequest {
-        count_only: true,
-        ..page_request(PODS, PODS, 0, 0)
-    };
+    let counted = pb::RangeRequest { count_only: true, ..page_request(PODS, PODS, 0, 0) };
     let counted = registry.client().range(counted).await.expect("a count");
     assert_eq!((counted.count, counted.kvs.len()), (12, 0));
-    let keys = pb::RangeRequest {
-        keys_only: true,
-        ..page_request(PODS, PODS, 0, 0)
-    };
+    let keys = pb::RangeRequest { keys_only: true, ..page_request(PODS, PODS, 0, 0) };
     let keys = registry.client().range(keys).await.expect("keys");
     let keys: Vec<_> = kv_pairs(&keys.kvs);
     assert_eq!(keys.len(), 12);
-    assert!(
-        keys.iter()
-            .all(|object| object.key.starts_with(PODS) && object.mod_revision > 0)
-    );
+    assert!(keys.iter().all(|object| object.key.starts_with(PODS) && object.mod_revision > 0));
 }
 
 async fn stream(client: &Client, request: pb::RangeRequest) -> Result<Vec<pb::RangeResponse>, Status> {
@@ -178,30 +146,19 @@ async fn a_streamed_list_ends_with_the_message_that_has_its_last_object() {
         (1, 0, 1, true),
         (0, pinned, 150, false),
     ] {
-        let pieces = stream(registry.client(), page_request(PODS, PODS, limit, at))
-            .await
-            .expect("a stream");
+        let pieces = stream(registry.client(), page_request(PODS, PODS, limit, at)).await.expect("a stream");
         let (last, others) = pieces.split_last().expect("there is a message");
-        assert!(
-            pieces.iter().all(|piece| !piece.kvs.is_empty()),
-            "no message is empty"
-        );
-        assert!(
-            others.iter().all(|piece| piece.header.is_none()),
-            "the header is on the last message"
-        );
+        assert!(pieces.iter().all(|piece| !piece.kvs.is_empty()), "no message is empty");
+        assert!(others.iter().all(|piece| piece.header.is_none()), "the header is on the last message");
         let objects: usize = pieces.iter().map(|piece| piece.kvs.len()).sum();
         assert_eq!((objects, last.more), (expected, more), "limit {limit} at {at}");
         let all = if at == 0 { 200 } else { 150 };
         assert_eq!(last.count, all, "sent and remaining");
         assert_eq!(revision(&last.header), newest, "of the store, also when pinned");
     }
-    let nothing = stream(
-        registry.client(),
-        page_request(b"/registry/no/", b"/registry/no/", 0, 0),
-    )
-    .await
-    .expect("a stream");
+    let nothing = stream(registry.client(), page_request(b"/registry/no/", b"/registry/no/", 0, 0))
+        .await
+        .expect("a stream");
     assert_eq!(nothing.len(), 1);
     assert_eq!(revision(&nothing[0].header), newest);
 }
@@ -211,11 +168,7 @@ async fn a_streamed_list_of_a_compacted_revision_is_refused() {
     let cluster = Cluster::single().await;
     let registry = Registry::at(cluster.client(0));
     let newest = create_pods(&registry, 5).await;
-    registry
-        .client()
-        .compact(newest)
-        .await
-        .expect("compaction succeeds");
+    registry.client().compact(newest).await.expect("compaction succeeds");
     let refused = stream(registry.client(), page_request(PODS, PODS, 0, newest - 1)).await;
     assert_refused(refused, Code::OutOfRange, COMPACTED);
 }
@@ -229,10 +182,7 @@ async fn a_reply_may_be_larger_than_any_request() {
     let object = vec![b'x'; 1 << 20];
     for n in 0..OBJECTS {
         let key = format!("/registry/configmaps/ns/{n:02}");
-        registry
-            .create(key.as_bytes(), &object, 0)
-            .await
-            .expect("it is new");
+        registry.create(key.as_bytes(), &object, 0).await.expect("it is new");
     }
     let prefix = b"/registry/configmaps/";
     let page = registry.page(prefix, prefix, 0, 0).await.expect("one reply");

@@ -14,10 +14,7 @@ async fn an_object_is_created_once_and_again_after_its_deletion() {
     let created = registry.create(KEY, b"one", 0).await.expect("it is new");
     let (current, found) = registry.get(KEY).await;
     let found = found.expect("it is there");
-    assert_eq!(
-        (current, found.mod_revision, found.create_revision),
-        (created, created, created)
-    );
+    assert_eq!((current, found.mod_revision, found.create_revision), (created, created, created));
 
     assert_eq!(registry.create(KEY, b"two", 0).await, None);
     assert_eq!(registry.current().await, created, "what fails makes no revision");
@@ -42,10 +39,7 @@ async fn an_update_of_an_old_object_is_answered_with_the_present_one() {
     let Outcome::Conflict(Some(found)) = registry.update(KEY, b"three", created, 0).await else {
         panic!("the object has changed")
     };
-    assert_eq!(
-        (found.value.as_ref(), found.mod_revision),
-        (b"two".as_slice(), updated)
-    );
+    assert_eq!((found.value.as_ref(), found.mod_revision), (b"two".as_slice(), updated));
     let Outcome::Conflict(Some(found)) = registry.delete(KEY, created).await else {
         panic!("the object has changed")
     };
@@ -58,17 +52,11 @@ async fn writes_to_an_object_that_is_gone_are_answered_with_nothing() {
     let cluster = Cluster::single().await;
     let registry = Registry::at(cluster.client(0));
     let before = registry.current().await;
-    assert_eq!(
-        registry.update(KEY, b"one", before, 0).await,
-        Outcome::Conflict(None)
-    );
+    assert_eq!(registry.update(KEY, b"one", before, 0).await, Outcome::Conflict(None));
     assert_eq!(registry.delete(KEY, before).await, Outcome::Conflict(None));
     assert_eq!(registry.current().await, before);
     // Revision 0 is "not there": an update may create.
-    assert_eq!(
-        registry.update(KEY, b"one", 0, 0).await,
-        Outcome::Done(before + 1)
-    );
+    assert_eq!(registry.update(KEY, b"one", 0, 0).await, Outcome::Done(before + 1));
 }
 
 #[tokio::test]
@@ -85,10 +73,8 @@ async fn a_write_makes_one_revision_and_one_event_of_that_revision() {
     for expected in [created, updated, deleted] {
         let reply = watching.next().await;
         let events = events(&reply);
-        let revisions: Vec<i64> = events
-            .iter()
-            .filter_map(|event| Some(event.kv.as_ref()?.mod_revision))
-            .collect();
+        let revisions: Vec<i64> =
+            events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).collect();
         assert_eq!(revisions, [expected]);
     }
 }
@@ -106,10 +92,7 @@ async fn keys_and_values_come_back_byte_for_byte() {
         let written = registry.update(&odd_key, value, expected, 0).await.done();
         let (_, found) = registry.get(&odd_key).await;
         let found = found.expect("it is there");
-        assert_eq!(
-            (found.key.as_ref(), found.value.as_ref()),
-            (odd_key.as_slice(), value)
-        );
+        assert_eq!((found.key.as_ref(), found.value.as_ref()), (odd_key.as_slice(), value));
         assert_eq!(found.mod_revision, written);
     }
 }
@@ -126,11 +109,7 @@ async fn an_update_without_a_lease_takes_the_old_one_away() {
     registry.update(KEY, b"two", created, 0).await.done();
     assert_eq!(lease_of(registry.get(KEY).await), Some(0));
     registry.client().revoke(lease).await.expect("the lease is there");
-    assert_eq!(
-        lease_of(registry.get(KEY).await),
-        Some(0),
-        "it outlives what was its lease"
-    );
+    assert_eq!(lease_of(registry.get(KEY).await), Some(0), "it outlives what was its lease");
 }
 
 /// GuaranteedUpdate without a cache: all begin with a guess, and go on with what the conflict showed them.
@@ -170,9 +149,5 @@ async fn updates_that_race_through_all_members_lose_nothing() {
     let found = found.expect("it was written");
     let all = WRITERS * UPDATES;
     assert_eq!(found.value.as_ref(), all.to_string().as_bytes());
-    assert_eq!(
-        found.version,
-        i64::try_from(all).expect("small"),
-        "each was applied once"
-    );
+    assert_eq!(found.version, i64::try_from(all).expect("small"), "each was applied once");
 }

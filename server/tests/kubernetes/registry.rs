@@ -50,11 +50,7 @@ impl Registry {
 
     /// One object, and the revision of the whole store.
     pub async fn get(&self, key: &[u8]) -> (i64, Option<KeyValue>) {
-        let request = pb::RangeRequest {
-            key: Bytes::copy_from_slice(key),
-            limit: 1,
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { key: Bytes::copy_from_slice(key), limit: 1, ..Default::default() };
         let reply = self.client.range(request).await.expect("get succeeds");
         let revision = revision(&reply.header);
         (revision, kv_pairs(&reply.kvs).pop())
@@ -69,10 +65,7 @@ impl Registry {
 
     /// The revision of a new object; none if it exists.
     pub async fn create(&self, key: &[u8], value: &[u8], lease: i64) -> Option<i64> {
-        let reply = self
-            .try_create(key, value, lease)
-            .await
-            .expect("create is answered");
+        let reply = self.try_create(key, value, lease).await.expect("create is answered");
         assert_eq!(reply.responses.len(), usize::from(reply.succeeded), "{reply:?}");
         reply.succeeded.then(|| revision(&reply.header))
     }
@@ -98,10 +91,7 @@ impl Registry {
 
     /// Deletes the object of revision `expected`.
     pub async fn delete(&self, key: &[u8], expected: i64) -> Outcome {
-        let delete = pb::DeleteRangeRequest {
-            key: Bytes::copy_from_slice(key),
-            ..Default::default()
-        };
+        let delete = pb::DeleteRangeRequest { key: Bytes::copy_from_slice(key), ..Default::default() };
         let request = pb::TxnRequest {
             compare: vec![unchanged_since(key, expected)],
             success: vec![request_op(Op::RequestDeleteRange(delete))],
@@ -118,20 +108,14 @@ impl Registry {
 
     /// One page of a list; `revision` 0 is the newest.
     pub async fn page(&self, from: &[u8], prefix: &[u8], limit: i64, revision: i64) -> Result<Page, Status> {
-        let reply = self
-            .client
-            .range(page_request(from, prefix, limit, revision))
-            .await?;
+        let reply = self.client.range(page_request(from, prefix, limit, revision)).await?;
         Ok(Page::of(&reply))
     }
 
     /// A whole list by pages, as releases from 1.32 on read it: pinned to the first page's revision, ended by
     /// `count`.
     pub async fn list(&self, prefix: &[u8], limit: i64) -> (i64, Vec<KeyValue>) {
-        let first = self
-            .page(prefix, prefix, limit, 0)
-            .await
-            .expect("the first page comes");
+        let first = self.page(prefix, prefix, limit, 0).await.expect("the first page comes");
         let (pinned, mut page, mut all) = (first.revision, first, Vec::new());
         loop {
             let is_last = page.is_last();
@@ -142,10 +126,7 @@ impl Registry {
             if is_last {
                 return (pinned, all);
             }
-            page = self
-                .page(&next, prefix, limit, pinned)
-                .await
-                .expect("the next page comes");
+            page = self.page(&next, prefix, limit, pinned).await.expect("the next page comes");
         }
     }
 }
@@ -241,10 +222,7 @@ fn put(key: &[u8], value: &[u8], lease: i64) -> pb::RequestOp {
 }
 
 fn get(key: &[u8]) -> pb::RequestOp {
-    request_op(Op::RequestRange(pb::RangeRequest {
-        key: Bytes::copy_from_slice(key),
-        ..Default::default()
-    }))
+    request_op(Op::RequestRange(pb::RangeRequest { key: Bytes::copy_from_slice(key), ..Default::default() }))
 }
 
 /// Reads a reply as the apiserver does: of a failure, the first answer, without looking whether there is one.

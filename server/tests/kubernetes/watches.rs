@@ -20,18 +20,12 @@ const ASKED_AGAIN: Duration = Duration::from_millis(100);
 fn interpreted(event: &Event) -> String {
     let pair = event.kv.as_ref().expect("an event has a pair");
     let key = String::from_utf8_lossy(&pair.key).into_owned();
-    let former = event
-        .prev_kv
-        .as_ref()
-        .map(|former| String::from_utf8_lossy(&former.value));
+    let former = event.prev_kv.as_ref().map(|former| String::from_utf8_lossy(&former.value));
     let what = match (event.r#type(), pair.create_revision == pair.mod_revision) {
         (EventType::Put, true) => format!("ADDED {key} {}", String::from_utf8_lossy(&pair.value)),
         (EventType::Put, false) => {
             let former = former.expect("PrevKv=nil");
-            format!(
-                "MODIFIED {key} {former} to {}",
-                String::from_utf8_lossy(&pair.value)
-            )
+            format!("MODIFIED {key} {former} to {}", String::from_utf8_lossy(&pair.value))
         }
         (EventType::Delete, _) => format!("DELETED {key} {}", former.expect("PrevKv=nil")),
     };
@@ -61,11 +55,7 @@ async fn a_watch_behind_a_compaction_still_has_every_previous_value() {
     let a2 = registry.update(b"/registry/pods/a", b"one", a, 0).await.done();
     let b2 = registry.delete(b"/registry/pods/b", b).await.done();
     let c = registry.created("/registry/pods/c", "3").await;
-    registry
-        .client()
-        .compact(listed)
-        .await
-        .expect("compaction succeeds");
+    registry.client().compact(listed).await.expect("compaction succeeds");
     let mut watching = registry.client().watch();
     watching.created(watch_after(PODS, listed)).await;
     let expected = [
@@ -104,11 +94,7 @@ async fn a_start_below_the_compaction_is_told_the_compacted_revision_and_one_at_
     let first = registry.created("/registry/pods/a", "1").await;
     let second = registry.created("/registry/pods/b", "2").await;
     let third = registry.created("/registry/pods/c", "3").await;
-    registry
-        .client()
-        .compact(second)
-        .await
-        .expect("compaction succeeds");
+    registry.client().compact(second).await.expect("compaction succeeds");
 
     let mut watching = registry.client().watch();
     let refused = watching.created(watch_after(PODS, first - 1)).await;
@@ -117,10 +103,8 @@ async fn a_start_below_the_compaction_is_told_the_compacted_revision_and_one_at_
     assert_eq!(reply.compact_revision, second);
 
     watching.created(watch_after(PODS, second - 1)).await;
-    let expected = [
-        format!("ADDED /registry/pods/b 2 @{second}"),
-        format!("ADDED /registry/pods/c 3 @{third}"),
-    ];
+    let expected =
+        [format!("ADDED /registry/pods/b 2 @{second}"), format!("ADDED /registry/pods/c 3 @{third}")];
     assert_eq!(next_events(&mut watching, 2).await, expected);
 }
 
@@ -233,10 +217,7 @@ fn assert_nothing_overtaken(told: &[i64], written: &[i64]) {
         if at > 0 {
             // A write whose reply was still on its way when the test ended is told, too.
             let expected = due.next();
-            assert!(
-                expected.is_none() || expected == Some(at),
-                "{at} where {expected:?} was due"
-            );
+            assert!(expected.is_none() || expected == Some(at), "{at} where {expected:?} was due");
         } else if let Some(&next) = due.peek() {
             assert!(next > -at, "progress {} was told before the event of {next}", -at);
         }
@@ -283,9 +264,7 @@ async fn quiet_caches_are_told_the_revision_from_time_to_time() {
     let cluster = Cluster::fresh(1, &["--watch-progress-notify-interval=200ms"]).await;
     let registry = Registry::at(cluster.client(0));
     let mut watching = registry.client().watch();
-    watching
-        .created(watch_after(PODS, registry.current().await))
-        .await;
+    watching.created(watch_after(PODS, registry.current().await)).await;
     let written = registry.created("/registry/leases/n1", "").await;
     let mut last = 0;
     while last < written {
@@ -360,8 +339,6 @@ async fn single_objects_are_watched_as_collections_are() {
     registry.created("/registry/masterleases/10.0.0.2", "other").await;
     let key = Bytes::from_static(b"/registry/masterleases/10.0.0.1");
     let updated = registry.update(&key, b"b", created, 0).await.done();
-    let expected = [format!(
-        "MODIFIED /registry/masterleases/10.0.0.1 a to b @{updated}"
-    )];
+    let expected = [format!("MODIFIED /registry/masterleases/10.0.0.1 a to b @{updated}")];
     assert_eq!(next_events(&mut watching, 1).await, expected);
 }

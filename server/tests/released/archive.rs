@@ -19,31 +19,20 @@ use crate::released::fixtures::Fixtures;
 use crate::released::member::Running;
 use crate::released::report::report;
 
-const ARCHIVE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/released/level-3/archive.tar.gz"
-);
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-3/archive.tar.gz");
 
 /// What the commands of `binary` print for `root/archive`, which includes the hash of an export.
 pub fn read(binary: &str, root: &Path, flags: &[&str]) -> String {
     let scratch = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", root.join("archive").display());
     let run = |words: &[&str], flags: &[&str]| {
-        let output = command(binary)
-            .current_dir(scratch.path())
-            .args(words)
-            .args(flags)
-            .output()
-            .expect("it starts");
+        let output =
+            command(binary).current_dir(scratch.path()).args(words).args(flags).output().expect("it starts");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("text")
     };
-    let commands = [
-        &["list"][..],
-        &["verify"],
-        &["history", "-w", "json"],
-        &["export", "--at", "latest", "x.db"],
-    ];
+    let commands =
+        [&["list"][..], &["verify"], &["history", "-w", "json"], &["export", "--at", "latest", "x.db"]];
     let printed = commands.map(|words| run(&[&["archive", words[0], &url], &words[1..]].concat(), flags));
     let status = run(&["snapshot", "status", "x.db"], &[]);
     printed.concat() + &as_released(&status, &scratch.path().join("x.db"))
@@ -80,40 +69,24 @@ async fn the_first_archive_is_read_and_its_member_opens_whole() {
     let fixtures = Fixtures::unpack_from(ARCHIVE);
     let expected = |name| std::fs::read_to_string(fixtures.path(name)).unwrap();
     let key = fixtures.path("key").display().to_string();
-    assert_same(
-        &read(KELSON, &fixtures.path(""), &["--identity", &key]),
-        &expected("archive.txt"),
-    );
+    assert_same(&read(KELSON, &fixtures.path(""), &["--identity", &key]), &expected("archive.txt"));
     // However old it looks, the newest timeline may be a running cluster's.
     let timeline = expected("archive.txt")["timeline ".len()..][..16].to_owned();
     let url = format!("file://{}", fixtures.path("archive").display());
-    let deleted = command(KELSON)
-        .args(["archive", "delete", &url, "--apply", "--timeline", &timeline])
-        .output();
-    assert!(
-        String::from_utf8(deleted.unwrap().stderr)
-            .unwrap()
-            .contains("--force")
-    );
+    let deleted =
+        command(KELSON).args(["archive", "delete", &url, "--apply", "--timeline", &timeline]).output();
+    assert!(String::from_utf8(deleted.unwrap().stderr).unwrap().contains("--force"));
     let member = Running::start(KELSON, &fixtures.path("killed")).await;
     assert_same(&report(&member).await, &expected("killed.txt"));
 }
 
 #[test]
 fn the_first_tail_is_read() {
-    let fixtures = Fixtures::unpack_from(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/released/tail/archive.tar.gz"
-    ));
+    let fixtures =
+        Fixtures::unpack_from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/tail/archive.tar.gz"));
     let url = format!("file://{}", fixtures.path("archive").display());
-    let output = command(KELSON)
-        .args(["archive", "history", &url])
-        .output()
-        .unwrap();
-    assert!(
-        String::from_utf8_lossy(&output.stdout).contains("only-in-the-tail"),
-        "{output:?}"
-    );
+    let output = command(KELSON).args(["archive", "history", &url]).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("only-in-the-tail"), "{output:?}");
 }
 
 #[tokio::test]
@@ -121,20 +94,13 @@ fn the_first_tail_is_read() {
 async fn write_fixture() {
     use age::secrecy::ExposeSecret;
     let output = PathBuf::from(std::env::var("KELSON_FIXTURES_DIR").expect("an empty directory"));
-    let (key, key_file) = (
-        age::pq::Identity::generate(),
-        output.join("key").display().to_string(),
-    );
+    let (key, key_file) = (age::pq::Identity::generate(), output.join("key").display().to_string());
     std::fs::write(&key_file, key.to_string().expose_secret()).unwrap();
     let url = format!("--archive-url=file://{}/archive", output.display());
     let member = Running::start_with(KELSON, &output.join("killed"), &[&url]).await;
     member.process.logs("archived a base").await;
     for (id, ttl) in [(1, 2), (2, 1 << 30), (3, 1 << 30)] {
-        member
-            .lease()
-            .lease_grant(LeaseGrantRequest { id, ttl })
-            .await
-            .unwrap();
+        member.lease().lease_grant(LeaseGrantRequest { id, ttl }).await.unwrap();
         member.put(&format!("leased/{id}"), "", id).await;
     }
     member.revoke(2).await.expect("the lease exists");
@@ -144,9 +110,7 @@ async fn write_fixture() {
     member.put("key", "old", 0).await;
     member.put("key", "new", 0).await;
     member.compact(3).await;
-    let role = AuthRoleAddRequest {
-        name: "role".to_owned(),
-    };
+    let role = AuthRoleAddRequest { name: "role".to_owned() };
     member.auth().role_add(role).await.unwrap();
     member.alarm(AlarmAction::Activate, 7).await;
     member.alarm(AlarmAction::Deactivate, 7).await;
@@ -154,9 +118,5 @@ async fn write_fixture() {
     member.put("in the log", "", 0).await;
     std::fs::write(output.join("killed.txt"), report(&member).await).unwrap();
     member.kill();
-    std::fs::write(
-        output.join("archive.txt"),
-        read(KELSON, &output, &["--identity", &key_file]),
-    )
-    .unwrap();
+    std::fs::write(output.join("archive.txt"), read(KELSON, &output, &["--identity", &key_file])).unwrap();
 }

@@ -42,10 +42,7 @@ fn assert_same_replay(data_dir: &Path) -> Value {
 async fn assert_serves(member: &Member, acknowledged: &str, recorded: &[Value]) {
     member.ready().await;
     let client = member.client();
-    let all = eventually("a linearizable read", async || {
-        client.range(everything()).await.ok()
-    })
-    .await;
+    let all = eventually("a linearizable read", async || client.range(everything()).await.ok()).await;
     let level = member.metric("kelson_cluster_feature_level").await;
     assert!(level >= FeatureLevel::BASELINE.number().into(), "{level}");
     let status = client.status().await.expect("a status");
@@ -56,20 +53,13 @@ async fn assert_serves(member: &Member, acknowledged: &str, recorded: &[Value]) 
     let pairs: Vec<_> = all.kvs.into_iter().map(decode).collect();
     assert!(acknowledged.lines().count() >= 5);
     for key in acknowledged.lines() {
-        assert!(
-            pairs.iter().any(|pair| pair.key == key && pair.value == key),
-            "{key}"
-        );
+        assert!(pairs.iter().any(|pair| pair.key == key && pair.value == key), "{key}");
     }
     for state in recorded {
-        let hash = client
-            .hash_kv(state["revision"].as_i64().expect("a revision"))
-            .await;
+        let hash = client.hash_kv(state["revision"].as_i64().expect("a revision")).await;
         assert_eq!(hash.expect("HashKV succeeds").hash, state["hash"]);
     }
-    let lease = client
-        .time_to_live(recorded[0]["leases"][0]["id"].as_i64().expect("an id"))
-        .await;
+    let lease = client.time_to_live(recorded[0]["leases"][0]["id"].as_i64().expect("an id")).await;
     assert_eq!(lease.expect("the lease exists").keys, ["leased"]);
 }
 
@@ -77,20 +67,12 @@ async fn assert_serves(member: &Member, acknowledged: &str, recorded: &[Value]) 
 async fn assert_agree(members: &[Member]) {
     for member in members {
         let client = member.client();
-        eventually("a write", async || {
-            client.put_request(put("new", &member.name)).await.ok()
-        })
-        .await;
+        eventually("a write", async || client.put_request(put("new", &member.name)).await.ok()).await;
     }
     eventually("equal state hashes", async || {
         let mut hashes = Vec::new();
         for member in members {
-            let response = member
-                .client()
-                .maintenance()
-                .hash(pb::HashRequest {})
-                .await
-                .ok()?;
+            let response = member.client().maintenance().hash(pb::HashRequest {}).await.ok()?;
             hashes.push(response.into_inner().hash);
         }
         hashes.iter().all(|hash| *hash == hashes[0]).then_some(())
@@ -117,9 +99,7 @@ async fn check(release: &str, name: &str) -> String {
         member
     });
     Member::bootstrap(&mut members);
-    let recorded = members
-        .each_ref()
-        .map(|member| assert_same_replay(&member.data_dir));
+    let recorded = members.each_ref().map(|member| assert_same_replay(&member.data_dir));
     let acknowledged = std::fs::read_to_string(directory.join("acknowledged.txt")).expect("a list of keys");
 
     // A member that is down does not hold the level back.
@@ -172,12 +152,7 @@ async fn a_cluster_that_was_left_at_a_lower_level_rises_again() {
 async fn unapplied_lowerings_and_raises_are_replayed_as_the_release_did() {
     let fixtures = Fixtures::unpack_release("0.10.0", "clusters");
     let data_dir = fixtures.path("unapplied/m0");
-    let tail = outcome(
-        command(KELSON)
-            .args(["wal-dump", "--all", "--data-dir"])
-            .arg(&data_dir),
-    )
-    .unwrap();
+    let tail = outcome(command(KELSON).args(["wal-dump", "--all", "--data-dir"]).arg(&data_dir)).unwrap();
     let checkpoint = assert_same_replay(&data_dir)["checkpoint"]["index"].as_u64();
     let changes = tail.lines().filter(|line| line.contains("feature_level_set"));
     let index = |line| serde_json::from_str::<Value>(line).unwrap()["index"].as_u64();
@@ -195,19 +170,12 @@ async fn a_database_of_0_9_0_with_16_dictionaries_is_served_without_a_rewrite() 
         let hash = member.hash_kv(recorded["revision"].as_i64().unwrap()).await;
         assert_eq!(hash.unwrap().hash, recorded["hash"]);
         for kind in 1..=16 {
-            let value = member
-                .get(&format!("kind/{kind}"))
-                .await
-                .expect("a key of each kind")
-                .value;
+            let value = member.get(&format!("kind/{kind}")).await.expect("a key of each kind").value;
             member.put("copy", value, 0).await;
         }
         let report = outcome(command(KELSON).args(["status", "--endpoints", member.process.endpoint()]));
         let report = report.expect("a status");
-        assert!(
-            report.contains("Database") && !report.contains("converting"),
-            "{report}"
-        );
+        assert!(report.contains("Database") && !report.contains("converting"), "{report}");
         member.stop().await;
     }
 }

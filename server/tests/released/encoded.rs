@@ -10,18 +10,12 @@ use crate::released::member::Running;
 use crate::released::report::report;
 use crate::released::since_0_3_0::{restore, value};
 
-const ARCHIVE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/released/level-3/encoded.tar.gz"
-);
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-3/encoded.tar.gz");
 
 /// The directories, and the flags of each.
 const DIRECTORIES: [(&str, &[&str]); 2] = [
     ("compressed", &[]),
-    (
-        "encrypted",
-        &["--encryption-key-command=echo AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="],
-    ),
+    ("encrypted", &["--encryption-key-command=echo AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="]),
 ];
 
 #[tokio::test]

@@ -32,10 +32,7 @@ impl Fixtures {
     /// Unpacks the gzipped tar file `archive`.
     pub fn unpack_from(archive: &str) -> Self {
         let scratch = TempDir::with_prefix("kelson-released-").expect("scratch space is writable");
-        let status = Command::new("tar")
-            .args(["-xzf", archive, "-C"])
-            .arg(scratch.path())
-            .status();
+        let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(scratch.path()).status();
         assert!(status.expect("tar is installed").success());
         Self(scratch)
     }

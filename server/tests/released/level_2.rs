@@ -26,23 +26,14 @@ async fn a_directory_with_state_record_3_keeps_its_level_and_its_members_roles()
     let fixtures = Fixtures::unpack_from(ARCHIVE);
     let data_dir = fixtures.path("stopped");
     let tables = Tables::open(Arc::new(ReadOnlyDisk::default()), &database(&data_dir), 0);
-    let meta = tables
-        .expect("the database opens")
-        .meta()
-        .expect("it has a state record");
-    assert_eq!(
-        (meta.feature_level(), meta.removed_members.len()),
-        (FeatureLevel::Two, 1)
-    );
+    let meta = tables.expect("the database opens").meta().expect("it has a state record");
+    assert_eq!((meta.feature_level(), meta.removed_members.len()), (FeatureLevel::Two, 1));
 
     let member = Running::start(KELSON, &data_dir).await;
     assert_same(&report(&member).await, REPORT);
     let members = member.member_list().await.members;
     let learners = members.iter().filter(|member| member.is_learner);
-    assert_eq!(
-        learners.map(|member| &member.peer_ur_ls[0]).collect::<Vec<_>>(),
-        [LEARNER_URL]
-    );
+    assert_eq!(learners.map(|member| &member.peer_ur_ls[0]).collect::<Vec<_>>(), [LEARNER_URL]);
     // The write needs no acknowledgement from the joining voter.
     assert_eq!(member.put("new", "written", 0).await, meta.revision as i64 + 1);
 }

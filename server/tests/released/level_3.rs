@@ -20,10 +20,7 @@ use crate::released::member::Running;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-3/data.tar.gz");
 
-const LEASES_ARCHIVE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/released/level-3/leases.tar.gz"
-);
+const LEASES_ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-3/leases.tar.gz");
 
 /// The one lease of [`LEASES_ARCHIVE`].
 const LEASE: pb::LeaseGrantRequest = pb::LeaseGrantRequest { id: 7, ttl: 3600 };
@@ -33,10 +30,7 @@ const PASSWORDS: [&str; 2] = ["applied", "requested"];
 
 /// Overwrites the one key, and returns its former value.
 async fn swap(member: &Running, token: &str) -> Result<bytes::Bytes, tonic::Status> {
-    let request = pb::PutRequest {
-        prev_kv: true,
-        ..put_leased("key", "new", 0)
-    };
+    let request = pb::PutRequest { prev_kv: true, ..put_leased("key", "new", 0) };
     let request = with_metadata(request, Some(("token", token)));
     let former = member.kv().put(request).await?.into_inner().prev_kv;
     let former: kelson_proto::mvccpb::KeyValue = prost::Message::decode(former).expect("a valid pair");
@@ -60,28 +54,14 @@ async fn a_directory_with_state_record_4_keeps_its_level_its_password_and_its_to
     std::fs::rename(fixtures.path("root-reset"), data_dir.join("member/root-reset")).unwrap();
     let member = Running::start(KELSON, &data_dir).await;
     swap(&member, &token).await.unwrap_err();
-    assert_eq!(
-        swap(&member, &member.log_in("root", PASSWORDS[1]).await.unwrap())
-            .await
-            .unwrap(),
-        "new"
-    );
+    assert_eq!(swap(&member, &member.log_in("root", PASSWORDS[1]).await.unwrap()).await.unwrap(), "new");
 }
 
 fn request_reset(data_dir: &Path, password: &str) {
     let mut reset = command(KELSON);
     reset.args(["reset-root-password", "--bcrypt-cost=4", "--data-dir"]);
-    let mut child = reset
-        .arg(data_dir)
-        .stdin(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
-    child
-        .stdin
-        .take()
-        .expect("piped")
-        .write_all(password.as_bytes())
-        .expect("writable");
+    let mut child = reset.arg(data_dir).stdin(Stdio::piped()).spawn().expect("the binary starts");
+    child.stdin.take().expect("piped").write_all(password.as_bytes()).expect("writable");
     assert!(child.wait().expect("our own child").success());
 }
 
@@ -99,11 +79,7 @@ async fn write_fixture() {
     request_reset(&data_dir, PASSWORDS[0]);
     let flags = ["--force-new-cluster", "--auth-token-ttl=3153600000"];
     let member = Running::start_with(KELSON, &data_dir, &flags).await;
-    std::fs::write(
-        output.join("token"),
-        member.log_in("root", PASSWORDS[0]).await.unwrap(),
-    )
-    .unwrap();
+    std::fs::write(output.join("token"), member.log_in("root", PASSWORDS[0]).await.unwrap()).unwrap();
     member.kill();
     request_reset(&data_dir, PASSWORDS[1]);
     std::fs::rename(data_dir.join("member/root-reset"), output.join("root-reset")).unwrap();
@@ -129,11 +105,6 @@ async fn write_leases_fixture() {
     let member = Running::start_with(KELSON, &output.join("stopped"), &flags).await;
     member.lease().lease_grant(LEASE).await.unwrap();
     tokio::time::sleep(Duration::from_secs(13)).await;
-    while member
-        .kv()
-        .put(put_leased("key", vec![0; 64 << 10], 0))
-        .await
-        .is_ok()
-    {}
+    while member.kv().put(put_leased("key", vec![0; 64 << 10], 0)).await.is_ok() {}
     member.stop().await;
 }

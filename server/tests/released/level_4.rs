@@ -16,10 +16,8 @@ use crate::released::member::Running;
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/level-4/data.tar.gz");
 
 /// Each directory, and the flag that it was written with.
-const DIRECTORIES: [(&str, &str); 2] = [
-    ("plain", "--compression=false"),
-    ("compressed", "--compression=true"),
-];
+const DIRECTORIES: [(&str, &str); 2] =
+    [("plain", "--compression=false"), ("compressed", "--compression=true")];
 
 /// A value that is stored compressed.
 fn value() -> String {
@@ -27,14 +25,8 @@ fn value() -> String {
 }
 
 fn history_id(data_dir: &Path) -> Option<HistoryId> {
-    let options = StoreOptions {
-        database: database(data_dir),
-        cache: CacheBudget::of(1 << 20),
-    };
-    Store::open(Arc::new(ReadOnlyDisk::default()), options)
-        .expect("the database opens")
-        .reader()
-        .history_id()
+    let options = StoreOptions { database: database(data_dir), cache: CacheBudget::of(1 << 20) };
+    Store::open(Arc::new(ReadOnlyDisk::default()), options).expect("the database opens").reader().history_id()
 }
 
 #[tokio::test]

@@ -33,11 +33,7 @@ impl Running {
         process.data_dir = data_dir.to_owned();
         process.spawn(&mut command(binary));
         process.ready().await;
-        Self {
-            client: process.client(),
-            process,
-            _scratch,
-        }
+        Self { client: process.client(), process, _scratch }
     }
 
     /// Whether startup loaded the index from the index file, according to the log.
@@ -60,35 +56,19 @@ impl Running {
 
     /// Writes a key and returns the new revision.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>, lease: i64) -> i64 {
-        let response = self
-            .kv()
-            .put(put_leased(key, value, lease))
-            .await
-            .expect("put succeeds");
+        let response = self.kv().put(put_leased(key, value, lease)).await.expect("put succeeds");
         response.into_inner().header.expect("a header").revision
     }
 
     /// Compacts and waits until the rows are deleted.
     pub async fn compact(&self, revision: i64) {
-        let request = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let request = pb::CompactionRequest { revision, physical: true };
         self.kv().compact(request).await.expect("compaction succeeds");
     }
 
     /// Lists, raises or clears NOSPACE alarms.
     pub async fn alarm(&self, action: AlarmAction, member_id: u64) -> Vec<pb::AlarmMember> {
-        let request = pb::AlarmRequest {
-            action: action.into(),
-            member_id,
-            alarm: AlarmType::Nospace.into(),
-        };
-        self.maintenance()
-            .alarm(request)
-            .await
-            .expect("alarm succeeds")
-            .into_inner()
-            .alarms
+        let request = pb::AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Nospace.into() };
+        self.maintenance().alarm(request).await.expect("alarm succeeds").into_inner().alarms
     }
 }

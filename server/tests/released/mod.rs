@@ -53,10 +53,7 @@ async fn check(data_dir: &Path, expected: &str) -> bool {
     let revision = member.revision().await;
     assert_eq!(member.put("new", "written", 0).await, revision + 1);
     assert!(member.get("leased/1").await.is_some());
-    member
-        .revoke(write::LEASE_WITH_KEYS)
-        .await
-        .expect("the lease exists");
+    member.revoke(write::LEASE_WITH_KEYS).await.expect("the lease exists");
     assert_eq!(member.get("leased/1").await, None);
     // Deletes rows that the release wrote.
     member.compact(revision).await;
@@ -69,15 +66,9 @@ async fn check(data_dir: &Path, expected: &str) -> bool {
     let member = Running::start(KELSON, data_dir).await;
     assert_same(&report(&member).await, &changed);
     let new = member.get("new").await.expect("the new key");
-    assert_eq!(
-        (&new.value[..], new.mod_revision),
-        (&b"written"[..], revision + 1)
-    );
+    assert_eq!((&new.value[..], new.mod_revision), (&b"written"[..], revision + 1));
     let hash = member.maintenance().hash_kv(pb::HashKvRequest::default()).await;
-    assert_eq!(
-        hash.expect("HashKV succeeds").into_inner().compact_revision,
-        revision
-    );
+    assert_eq!(hash.expect("HashKV succeeds").into_inner().compact_revision, revision);
     used_index_file
 }
 
@@ -115,10 +106,7 @@ async fn a_directory_after_sigkill_replays_its_wal_tail() {
     let fixtures = Fixtures::unpack();
     let data_dir = fixtures.path("killed");
     let acknowledged = report::revision_in(fixtures::KILLED_REPORT);
-    assert!(
-        checkpoint_revision(&data_dir) < acknowledged,
-        "the tail is only in the WAL"
-    );
+    assert!(checkpoint_revision(&data_dir) < acknowledged, "the tail is only in the WAL");
     assert!(check(&data_dir, fixtures::KILLED_REPORT).await);
 }
 
@@ -139,10 +127,7 @@ async fn a_peer_snapshot_restores_the_whole_state() {
         reader.feed(frame).unwrap();
     }
     // With every row in the snapshot, WAL replay has nothing to make up for.
-    assert_eq!(
-        reader.finish().unwrap().0.revision,
-        report::revision_in(fixtures::STOPPED_REPORT)
-    );
+    assert_eq!(reader.finish().unwrap().0.revision, report::revision_in(fixtures::STOPPED_REPORT));
     snapshot::install(&*disk, &received, &database).unwrap();
     check(&data_dir, fixtures::STOPPED_REPORT).await;
 }

@@ -16,16 +16,8 @@ use crate::released::since_0_3_0::{RELEASE_0_4_0, restore};
 /// Directories of release 0.4.0, with the cluster id and the SHA-256 digest of the database that `kelson
 /// leave` of release 0.9.0 has made of each.
 const LEFT: [(&str, &str, &str); 2] = [
-    (
-        "plain",
-        "9269c69208eb9680",
-        "9cab58e0c29451ce08d22b94a067937b2dc95ec5c4946ba4b3bfd1ea8450885d",
-    ),
-    (
-        "compressed",
-        "dee045ab7f5618d",
-        "60b6d7b16d2a3c8924fd67c3a400a50ce82ffdec382c60cc348668f43423d78c",
-    ),
+    ("plain", "9269c69208eb9680", "9cab58e0c29451ce08d22b94a067937b2dc95ec5c4946ba4b3bfd1ea8450885d"),
+    ("compressed", "dee045ab7f5618d", "60b6d7b16d2a3c8924fd67c3a400a50ce82ffdec382c60cc348668f43423d78c"),
 ];
 
 fn leave(data_dir: &Path) -> String {
@@ -37,15 +29,9 @@ fn a_leave_derives_the_cluster_id_and_writes_the_database_of_0_9_0() {
     let fixtures = Fixtures::unpack_from(RELEASE_0_4_0);
     for (name, cluster_id, sha256) in LEFT {
         let output = leave(&fixtures.path(name));
-        assert!(
-            output.contains(&format!(" of etcd cluster {cluster_id}: ")),
-            "{output}"
-        );
+        assert!(output.contains(&format!(" of etcd cluster {cluster_id}: ")), "{output}");
         let file = std::fs::read(database(&fixtures.path(name))).unwrap();
-        assert_eq!(
-            data_encoding::HEXLOWER.encode(digest(&SHA256, &file).as_ref()),
-            sha256
-        );
+        assert_eq!(data_encoding::HEXLOWER.encode(digest(&SHA256, &file).as_ref()), sha256);
     }
 }
 
@@ -78,11 +64,8 @@ async fn without_a_history_id_a_snapshot_must_continue_the_members_keys() {
         kelson.args(words).arg(fixtures.path(file).with_extension("db"));
         outcome(kelson.arg("--data-dir").arg(data_dir))
     };
-    for (name, source, puts) in [
-        ("other", "stopped", 30),
-        ("shorter", "stopped", 0),
-        ("newer", "killed", 1),
-    ] {
+    for (name, source, puts) in [("other", "stopped", 30), ("shorter", "stopped", 0), ("newer", "killed", 1)]
+    {
         let data_dir = fixtures.path(name);
         copy(&fixtures.path(source), &data_dir);
         // Each start adds to the term, so that the position is no reason for a refusal.

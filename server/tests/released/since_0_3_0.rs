@@ -22,10 +22,7 @@ const LEASE: LeaseGrantRequest = LeaseGrantRequest { id: 7, ttl: 1 << 30 };
 const DIRECTORIES: [(&str, &[&str]); 3] = [
     ("plain", &["--compression=false"]),
     ("compressed", &[]),
-    (
-        "encrypted",
-        &["--encryption-key-command=echo AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="],
-    ),
+    ("encrypted", &["--encryption-key-command=echo AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="]),
 ];
 
 #[tokio::test]
@@ -90,11 +87,7 @@ pub fn value(number: u64) -> String {
 /// Restores `source` to `data_dir`, which writes an index file however few the rows are.
 pub fn restore(binary: &str, source: &Path, data_dir: &Path, flags: &[&str]) {
     let mut restore = command(binary);
-    restore
-        .args(["snapshot", "restore"])
-        .arg(source)
-        .arg("--data-dir")
-        .arg(data_dir);
+    restore.args(["snapshot", "restore"]).arg(source).arg("--data-dir").arg(data_dir);
     // Earlier releases keep the revision by default, and lack the flag.
     restore.args((binary == crate::KELSON).then_some("--keep-revision"));
     assert!(restore.args(flags).status().expect("the binary starts").success());
@@ -120,11 +113,7 @@ async fn write_fixtures() {
     for (name, flags) in DIRECTORIES {
         let (data_dir, archives) = (output.join(name), name == "compressed");
         restore(&binary, &source, &data_dir, flags);
-        let flags: Vec<&str> = flags
-            .iter()
-            .copied()
-            .chain(archives.then_some(url.as_str()))
-            .collect();
+        let flags: Vec<&str> = flags.iter().copied().chain(archives.then_some(url.as_str())).collect();
         let member = Running::start_with(&binary, &data_dir, &flags).await;
         if archives {
             member.process.logs("archived a base").await;

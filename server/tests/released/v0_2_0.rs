@@ -28,33 +28,17 @@ async fn request_of<T>(member: &Running, user: &str, message: T) -> Request<T> {
 
 async fn disable_auth(member: &Running) {
     let request = request_of(member, "root", pb::AuthDisableRequest {}).await;
-    member
-        .auth()
-        .auth_disable(request)
-        .await
-        .expect("root may disable auth");
+    member.auth().auth_disable(request).await.expect("root may disable auth");
 }
 
 /// Requires that auth is enabled, and that `user` may read below `app/` and nothing else.
 async fn assert_permissions(member: &Running, user: &str) {
     let anonymous = member.kv().range(single("app/config")).await;
-    assert_eq!(
-        anonymous.expect_err("auth is enabled").code(),
-        Code::InvalidArgument
-    );
-    let allowed = member
-        .kv()
-        .range(request_of(member, user, single("app/config")).await)
-        .await;
+    assert_eq!(anonymous.expect_err("auth is enabled").code(), Code::InvalidArgument);
+    let allowed = member.kv().range(request_of(member, user, single("app/config")).await).await;
     assert_eq!(allowed.expect("the role allows it").into_inner().count, 1);
-    let denied = member
-        .kv()
-        .range(request_of(member, user, single("history")).await)
-        .await;
-    assert_eq!(
-        denied.expect_err("no role allows it").code(),
-        Code::PermissionDenied
-    );
+    let denied = member.kv().range(request_of(member, user, single("history")).await).await;
+    assert_eq!(denied.expect_err("no role allows it").code(), Code::PermissionDenied);
 }
 
 async fn check(data_dir: &Path, user: &str, expected: &str) {
@@ -65,10 +49,7 @@ async fn check(data_dir: &Path, user: &str, expected: &str) {
     assert_permissions(&member, user).await;
     disable_auth(&member).await;
     assert_same(&report(&member).await, expected);
-    assert_eq!(
-        member.put("new", "written", 0).await as u64,
-        revision_in(expected) + 1
-    );
+    assert_eq!(member.put("new", "written", 0).await as u64, revision_in(expected) + 1);
 }
 
 #[tokio::test]
@@ -95,9 +76,8 @@ async fn a_snapshot_in_etcds_format_is_restored_with_its_users() {
     disable_auth(&member).await;
     // A restore makes a new cluster.
     let data = |report: &str| {
-        let lines = report
-            .lines()
-            .filter(|line| !line.starts_with("cluster ") && !line.starts_with("listed "));
+        let lines =
+            report.lines().filter(|line| !line.starts_with("cluster ") && !line.starts_with("listed "));
         lines.collect::<Vec<_>>().join("\n")
     };
     assert_same(&data(&report(&member).await), &data(STOPPED_REPORT));
@@ -110,30 +90,17 @@ async fn add_user(member: &Running, user: &str, role: &str, is_enabled: bool) {
         password: user.chars().rev().collect(),
         ..Default::default()
     };
-    let grant = pb::AuthUserGrantRoleRequest {
-        user: user.to_owned(),
-        role: role.to_owned(),
-    };
+    let grant = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
     let (add, grant) = match is_enabled {
-        true => (
-            request_of(member, "root", add).await,
-            request_of(member, "root", grant).await,
-        ),
+        true => (request_of(member, "root", add).await, request_of(member, "root", grant).await),
         false => (Request::new(add), Request::new(grant)),
     };
     member.auth().user_add(add).await.expect("a new user");
-    member
-        .auth()
-        .user_grant_role(grant)
-        .await
-        .expect("the role exists");
+    member.auth().user_grant_role(grant).await.expect("the role exists");
 }
 
 fn addition(port: u16, is_learner: bool) -> pb::MemberAddRequest {
-    pb::MemberAddRequest {
-        peer_ur_ls: vec![format!("http://127.0.0.1:{port}")],
-        is_learner,
-    }
+    pb::MemberAddRequest { peer_ur_ls: vec![format!("http://127.0.0.1:{port}")], is_learner }
 }
 
 /// Writes what `binary` serves from a copy of `data_dir`, once auth is disabled, next to that directory.
@@ -160,16 +127,9 @@ async fn write_fixtures() {
     let mut cluster = member.cluster();
     let added = cluster.member_add(addition(1, true)).await.unwrap().into_inner();
     let id = added.member.unwrap().id;
-    cluster
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await
-        .unwrap();
+    cluster.member_remove(pb::MemberRemoveRequest { id }).await.unwrap();
     cluster.member_add(addition(2, true)).await.unwrap();
-    member
-        .auth()
-        .role_add(pb::AuthRoleAddRequest { name: "app".into() })
-        .await
-        .unwrap();
+    member.auth().role_add(pb::AuthRoleAddRequest { name: "app".into() }).await.unwrap();
     let permission = pb::AuthRoleGrantPermissionRequest {
         name: "app".into(),
         perm: Some(Permission {

@@ -22,9 +22,7 @@ const TTL: i64 = 86_400;
 /// 1.1 MB: many overflow pages, and more than one snapshot frame. It compresses well, but no two pages are
 /// equal.
 pub fn large_value() -> Bytes {
-    (0..1_100)
-        .flat_map(|line| format!("{line:.>1000}").into_bytes())
-        .collect()
+    (0..1_100).flat_map(|line| format!("{line:.>1000}").into_bytes()).collect()
 }
 
 #[tokio::test]
@@ -49,10 +47,7 @@ async fn fixtures() {
     let acknowledged = report(&member).await;
     member.kill();
     let checkpoint = crate::released::checkpoint_revision(&killed);
-    assert!(
-        checkpoint < revision_in(&acknowledged),
-        "a checkpoint covered the tail; run it again"
-    );
+    assert!(checkpoint < revision_in(&acknowledged), "a checkpoint covered the tail; run it again");
     std::fs::write(output.join("killed.txt"), acknowledged).unwrap();
 }
 
@@ -64,11 +59,7 @@ async fn before_the_index_file(member: &Running) -> i64 {
         txn(member, puts).await;
     }
     delete(member, "filler/", "filler0").await;
-    for (id, ttl) in [
-        (LEASE_WITH_KEYS, TTL),
-        (LEASE_WITHOUT_KEYS, TTL + 1),
-        (LEASE_REVOKED, TTL),
-    ] {
+    for (id, ttl) in [(LEASE_WITH_KEYS, TTL), (LEASE_WITHOUT_KEYS, TTL + 1), (LEASE_REVOKED, TTL)] {
         member.grant_request(ttl, id).await.expect("a grant");
     }
     member.put("history", "compacted", 0).await;
@@ -106,36 +97,22 @@ async fn after_the_index_file(member: &Running, compact_at: i64) {
 /// Writes one command of each kind, faster than the next checkpoint comes.
 async fn tail(member: &Running, compact_at: i64) {
     member.alarm(AlarmAction::Deactivate, 0xa1).await;
-    member
-        .grant_request(TTL + 2, LEASE_IN_TAIL)
-        .await
-        .expect("a grant");
+    member.grant_request(TTL + 2, LEASE_IN_TAIL).await.expect("a grant");
     member.put("tail/leased", "three", LEASE_IN_TAIL).await;
-    member
-        .put("tail/overflows", large_value().slice(..10_000), 0)
-        .await;
+    member.put("tail/overflows", large_value().slice(..10_000), 0).await;
     let puts = ["history", "tail/txn"].map(|key| Request::RequestPut(put_leased(key, "tail", 0)));
     txn(member, puts).await;
     delete(member, "empty", "").await;
     member.revoke(LEASE_WITHOUT_KEYS).await.expect("the lease exists");
-    let request = pb::CompactionRequest {
-        revision: compact_at,
-        physical: false,
-    };
+    let request = pb::CompactionRequest { revision: compact_at, physical: false };
     member.kv().compact(request).await.expect("compaction succeeds");
     member.alarm(AlarmAction::Activate, 0xa2).await;
 }
 
 async fn txn(member: &Running, requests: impl IntoIterator<Item = Request>) {
-    member
-        .run(requests.into_iter().collect())
-        .await
-        .expect("txn succeeds");
+    member.run(requests.into_iter().collect()).await.expect("txn succeeds");
 }
 
 async fn delete(member: &Running, key: &'static str, range_end: &'static str) {
-    member
-        .delete_request(delete_between(key, range_end))
-        .await
-        .expect("delete succeeds");
+    member.delete_request(delete_between(key, range_end)).await.expect("delete succeeds");
 }

@@ -42,20 +42,10 @@ impl Bench {
         let directory = tempfile::tempdir().unwrap();
         let options = StoreOptions {
             database: directory.path().join("db"),
-            cache: CacheBudget {
-                overlay: 32 << 20,
-                event_ring: 16 << 20,
-                ..CacheBudget::default()
-            },
+            cache: CacheBudget { overlay: 32 << 20, event_ring: 16 << 20, ..CacheBudget::default() },
         };
         let store = Store::open(Arc::new(RealDisk::without_sync()), options).unwrap();
-        Self {
-            checkpointer: store.checkpointer(),
-            store,
-            _directory: directory,
-            index: 0,
-            seq: 0,
-        }
+        Self { checkpointer: store.checkpointer(), store, _directory: directory, index: 0, seq: 0 }
     }
 
     /// The bytes of an entry of commands.
@@ -64,11 +54,7 @@ impl Bench {
         let proposals: Vec<_> = commands
             .map(|command| {
                 self.seq += 1;
-                let id = CommandId {
-                    origin: 0x1234_5678_9abc_def0,
-                    session: 1,
-                    seq: self.seq,
-                };
+                let id = CommandId { origin: 0x1234_5678_9abc_def0, session: 1, seq: self.seq };
                 Proposal { id, low, command }
             })
             .collect();
@@ -77,10 +63,7 @@ impl Bench {
 
     /// Applies an entry.
     pub fn apply(&mut self, entry: &Bytes) {
-        let at = LogPosition {
-            term: 1,
-            index: self.index,
-        };
+        let at = LogPosition { term: 1, index: self.index };
         self.store.apply_batch(at, entry, &mut Nobody).unwrap();
         self.index += 1;
     }
@@ -113,11 +96,7 @@ pub fn key(number: u64) -> Bytes {
 
 /// A put of the key with this number.
 pub fn put(number: u64, value: &Bytes) -> Command {
-    Command::Put(Put {
-        key: key(number),
-        value: value.clone(),
-        ..Put::default()
-    })
+    Command::Put(Put { key: key(number), value: value.clone(), ..Put::default() })
 }
 
 /// A number below `below`, without pattern.

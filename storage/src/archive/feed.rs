@@ -84,11 +84,7 @@ impl Feed {
         let open = inner.open.as_ref()?;
         let mut chunks = open.chunks.clone();
         chunks.push(Bytes::copy_from_slice(&open.last));
-        Some(Segment {
-            span: Span::new(inner.timeline, open.from, open.reached)?,
-            chunks,
-            bytes: open.bytes,
-        })
+        Some(Segment { span: Span::new(inner.timeline, open.from, open.reached)?, chunks, bytes: open.bytes })
     }
 
     /// Returns the first boundary of `timeline` that this member has passed after entry `index`. The inner
@@ -104,9 +100,7 @@ impl Feed {
     /// tell.
     pub fn has_passed(&self, timeline: u64, boundary: &Boundary) -> Option<bool> {
         let inner = self.inner.lock();
-        let after = inner
-            .boundaries
-            .partition_point(|known| known.index <= boundary.index);
+        let after = inner.boundaries.partition_point(|known| known.index <= boundary.index);
         let known = inner.boundaries.get(after.checked_sub(1)?)?;
         (inner.timeline == timeline).then(|| known.state() == boundary.state())
     }
@@ -142,38 +136,20 @@ impl Feed {
             inner.boundaries.pop_front();
         }
         inner.boundaries.push_back(end);
-        let queued: usize = inner
-            .finished
-            .iter()
-            .map(|segment| segment.bytes.max(CHUNK_BYTES))
-            .sum();
+        let queued: usize = inner.finished.iter().map(|segment| segment.bytes.max(CHUNK_BYTES)).sum();
         if let Some(mut open) = open
             && queued < QUEUE_BYTES_MAX
         {
             open.chunks.push(open.last.freeze());
-            let span = Span {
-                timeline,
-                from: open.from,
-                to: end,
-            };
-            inner.finished.push(Segment {
-                span,
-                chunks: open.chunks,
-                bytes: open.bytes,
-            });
+            let span = Span { timeline, from: open.from, to: end };
+            inner.finished.push(Segment { span, chunks: open.chunks, bytes: open.bytes });
         }
     }
 }
 
 impl Open {
     fn new(from: Boundary, members: Vec<MemberName>) -> Self {
-        let mut open = Self {
-            from,
-            reached: from,
-            chunks: Vec::new(),
-            last: BytesMut::new(),
-            bytes: 0,
-        };
+        let mut open = Self { from, reached: from, chunks: Vec::new(), last: BytesMut::new(), bytes: 0 };
         open.add(&Record {
             cause: Cause::Header.into(),
             index: from.index,
@@ -195,18 +171,10 @@ impl Open {
         }
         if self.last.capacity() - self.last.len() < bytes {
             // A large record gets a chunk of its own, and a chunk that is mostly unused is not kept.
-            let capacity = if bytes > CHUNK_BYTES / 4 {
-                bytes
-            } else {
-                CHUNK_BYTES
-            };
+            let capacity = if bytes > CHUNK_BYTES / 4 { bytes } else { CHUNK_BYTES };
             let full = std::mem::replace(&mut self.last, BytesMut::with_capacity(capacity));
             let is_mostly_used = 2 * full.len() > full.capacity();
-            self.chunks.push(if is_mostly_used {
-                full.freeze()
-            } else {
-                Bytes::copy_from_slice(&full)
-            });
+            self.chunks.push(if is_mostly_used { full.freeze() } else { Bytes::copy_from_slice(&full) });
         }
         prost::encoding::encode_varint(length as u64, &mut self.last);
         record.encode_raw(&mut self.last);

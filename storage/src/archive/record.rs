@@ -139,30 +139,18 @@ pub struct Records {
 impl Records {
     /// Reads `content`, which should be the segment of `span`.
     pub fn new(span: &Span, content: Bytes) -> Self {
-        Self {
-            rest: content,
-            at: span.from,
-            end: span.to,
-            has_header: false,
-            is_finished: false,
-        }
+        Self { rest: content, at: span.from, end: span.to, has_header: false, is_finished: false }
     }
 
     fn read(&mut self) -> Result<Option<Record>, InvalidSegment> {
         if self.rest.is_empty() {
             let is_complete = self.has_header && self.at.revision == self.end.revision;
-            return if is_complete {
-                Ok(None)
-            } else {
-                Err(InvalidSegment("its last records are missing"))
-            };
+            return if is_complete { Ok(None) } else { Err(InvalidSegment("its last records are missing")) };
         }
         let record = Record::decode_length_delimited(&mut self.rest);
         let record = record.map_err(|_| InvalidSegment("a record cannot be decoded"))?;
         if Cause::try_from(record.cause).is_err() {
-            return Err(InvalidSegment(
-                "it has a kind of record that only a later release reads",
-            ));
+            return Err(InvalidSegment("it has a kind of record that only a later release reads"));
         }
         let revision = self.at.revision.checked_add(u64::from(!record.kvs.is_empty()));
         let follows = (record.cause() == Cause::Header) != std::mem::replace(&mut self.has_header, true)
@@ -175,11 +163,7 @@ impl Records {
         }
         let is_valid =
             |kv: KeyValue<'_>| !kv.key.is_empty() && kv.mod_revision.cast_unsigned() == record.revision;
-        if !record
-            .kvs
-            .iter()
-            .all(|kv| KeyValue::decode(kv).is_some_and(is_valid))
-        {
+        if !record.kvs.iter().all(|kv| KeyValue::decode(kv).is_some_and(is_valid)) {
             return Err(InvalidSegment("a record has an invalid key-value pair"));
         }
         (self.at.index, self.at.time_ms, self.at.revision) = (record.index, record.time_ms, record.revision);

@@ -30,12 +30,7 @@ pub struct Boundary {
 impl Boundary {
     /// Returns the boundary with these fields; `None` if no timeline can have that time.
     pub fn new(index: u64, hash: u64, revision: u64, time_ms: u64) -> Option<Self> {
-        (time_ms <= TIME_MS_MAX).then_some(Self {
-            index,
-            hash,
-            revision,
-            time_ms,
-        })
+        (time_ms <= TIME_MS_MAX).then_some(Self { index, hash, revision, time_ms })
     }
 
     /// Returns what identifies the state: its index and hash.
@@ -114,16 +109,8 @@ impl Timeline {
             self.seal();
         }
         let next_time_ms = self.next_time_ms.take()?;
-        let end = Boundary {
-            index,
-            hash,
-            revision,
-            time_ms: self.time_ms,
-        };
-        self.start = Boundary {
-            time_ms: next_time_ms,
-            ..end
-        };
+        let end = Boundary { index, hash, revision, time_ms: self.time_ms };
+        self.start = Boundary { time_ms: next_time_ms, ..end };
         (self.time_ms, self.change_bytes) = (next_time_ms, 0);
         Some(end)
     }
@@ -133,10 +120,7 @@ impl Timeline {
         let start = self.start;
         let boundary = [start.index, start.hash, start.revision, start.time_ms];
         let own = [self.id, self.time_ms, self.archived, self.change_bytes];
-        boundary
-            .into_iter()
-            .chain(own)
-            .for_each(|number| out.put_u64(number));
+        boundary.into_iter().chain(own).for_each(|number| out.put_u64(number));
     }
 
     /// Decodes the output of [`Timeline::encode`]; `None` if the input is truncated.

@@ -53,11 +53,7 @@ impl Auth {
 
     /// Returns a copy without the stored form and the merged roles, which a change outdates.
     fn editable(&self) -> Self {
-        Self {
-            encoded: OnceLock::new(),
-            unions: Arc::default(),
-            ..self.clone()
-        }
+        Self { encoded: OnceLock::new(), unions: Arc::default(), ..self.clone() }
     }
 
     /// Returns whether the auth revision advances.
@@ -92,12 +88,7 @@ impl Auth {
             }
             AuthChange::UserAdd { user, hash } => {
                 check_name(&user, Denied::UserEmpty)?;
-                let added = User {
-                    hash,
-                    roles: Vec::new(),
-                    valid_from,
-                    exists_since: valid_from,
-                };
+                let added = User { hash, roles: Vec::new(), valid_from, exists_since: valid_from };
                 if self.user(&user).is_some() {
                     return Err(Denied::UserExists);
                 }
@@ -105,10 +96,7 @@ impl Auth {
             }
             AuthChange::UserDelete { user } => {
                 self.protect(user == ROOT)?;
-                self.users
-                    .remove(&user)
-                    .then_some(())
-                    .ok_or(Denied::UserNotFound)?;
+                self.users.remove(&user).then_some(()).ok_or(Denied::UserNotFound)?;
             }
             AuthChange::UserChangePassword { user: name, hash } => {
                 let mut user = self.copy_of_user(&name)?;
@@ -134,10 +122,7 @@ impl Auth {
             AuthChange::UserRevokeRole { user: name, role } => {
                 self.protect(name == ROOT && role == ROOT)?;
                 let mut user = self.copy_of_user(&name)?;
-                let place = user
-                    .roles
-                    .binary_search(&role)
-                    .map_err(|_| Denied::RoleNotGranted)?;
+                let place = user.roles.binary_search(&role).map_err(|_| Denied::RoleNotGranted)?;
                 user.roles.remove(place);
                 self.users.set(name, user);
             }
@@ -150,14 +135,8 @@ impl Auth {
             }
             AuthChange::RoleDelete { role } => {
                 self.protect(role == ROOT)?;
-                self.roles
-                    .remove(&role)
-                    .then_some(())
-                    .ok_or(Denied::RoleNotFound)?;
-                self.edit_users(
-                    |user| user.has_role(&role),
-                    |user| user.roles.retain(|held| *held != role),
-                );
+                self.roles.remove(&role).then_some(()).ok_or(Denied::RoleNotFound)?;
+                self.edit_users(|user| user.has_role(&role), |user| user.roles.retain(|held| *held != role));
             }
             AuthChange::RoleGrantPermission { role, permission } => self.grant(role, permission)?,
             AuthChange::RoleRevokePermission { role, key, range_end } => {

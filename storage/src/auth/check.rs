@@ -131,22 +131,15 @@ impl<'a> Checks<'a> {
         for compare in &txn.compares {
             self.read(&compare.key, &compare.range_end)?;
         }
-        txn.success
-            .iter()
-            .chain(&txn.failure)
-            .try_for_each(|op| match op {
-                TxnOp::Range(range) => self.read(&range.key, &range.range_end),
-                TxnOp::Put(put) => self.put(put, lease),
-                TxnOp::DeleteRange(delete) => self.delete(delete),
-                TxnOp::Txn(nested) => self.txn(nested, lease),
-            })
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
+            TxnOp::Range(range) => self.read(&range.key, &range.range_end),
+            TxnOp::Put(put) => self.put(put, lease),
+            TxnOp::DeleteRange(delete) => self.delete(delete),
+            TxnOp::Txn(nested) => self.txn(nested, lease),
+        })
     }
 }
 
 fn permit(is_allowed: bool) -> Result<(), Rejected> {
-    if is_allowed {
-        Ok(())
-    } else {
-        Err(Denied::Permission.into())
-    }
+    if is_allowed { Ok(()) } else { Err(Denied::Permission.into()) }
 }

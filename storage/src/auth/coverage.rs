@@ -69,10 +69,7 @@ impl Unions {
     #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
         let users = self.users.read();
-        let kept = users
-            .values()
-            .flat_map(|unions| unions.iter())
-            .filter_map(|union| union.merged.get());
+        let kept = users.values().flat_map(|unions| unions.iter()).filter_map(|union| union.merged.get());
         kept.map(|ranges| ranges.bytes()).sum()
     }
 }
@@ -92,15 +89,7 @@ pub(super) struct Coverage<'a> {
 impl<'a> Coverage<'a> {
     /// `user` must be the user of `auth` that is called `name`.
     pub(super) fn new(auth: &'a Auth, name: &'a str, user: &'a User, right: Right) -> Self {
-        Self {
-            auth,
-            name,
-            user,
-            right,
-            lookups: 0,
-            shared: None,
-            merged: None,
-        }
+        Self { auth, name, user, right, lookups: 0, shared: None, merged: None }
     }
 
     /// Whether the roles cover the keys that `key` and `range_end` select. An empty or inverted range counts
@@ -145,10 +134,8 @@ impl<'a> Coverage<'a> {
         }
         let roles = || self.user.roles.iter().filter_map(|role| self.ranges_of(role));
         // Counting the intervals costs a lookup in each role, so that must be due too.
-        let beyond_roles = union
-            .lookups
-            .fetch_add(1, Ordering::Relaxed)
-            .checked_sub(self.user.roles.len())?;
+        let beyond_roles =
+            union.lookups.fetch_add(1, Ordering::Relaxed).checked_sub(self.user.roles.len())?;
         if beyond_roles < *union.intervals.get_or_init(|| roles().map(Ranges::len).sum()) {
             return None;
         }
@@ -161,9 +148,7 @@ impl<'a> Coverage<'a> {
     }
 
     fn ranges_of(&self, role: &str) -> Option<&'a Ranges> {
-        let Role {
-            readable, writable, ..
-        } = self.auth.role(role)?;
+        let Role { readable, writable, .. } = self.auth.role(role)?;
         Some(match self.right {
             Right::Read => readable,
             Right::Write => writable,

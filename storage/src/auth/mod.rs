@@ -70,9 +70,7 @@ impl User {
 
     /// Whether the user has been granted `role`.
     pub fn has_role(&self, role: &str) -> bool {
-        self.roles
-            .binary_search_by(|held| held.as_str().cmp(role))
-            .is_ok()
+        self.roles.binary_search_by(|held| held.as_str().cmp(role)).is_ok()
     }
 }
 
@@ -87,11 +85,7 @@ pub struct Role {
 impl Role {
     fn new(permissions: Vec<Permission>) -> Self {
         let without = |access| Ranges::of(permissions.iter().filter(move |held| held.access != access));
-        Self {
-            readable: without(Access::Write),
-            writable: without(Access::Read),
-            permissions,
-        }
+        Self { readable: without(Access::Write), writable: without(Access::Read), permissions }
     }
 
     /// The permissions as they were granted, ordered by key.

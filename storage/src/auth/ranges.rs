@@ -50,11 +50,7 @@ impl Ranges {
         intervals.dedup_by(|next, kept| {
             let touches = kept.end.as_ref().is_none_or(|end| next.start <= *end);
             if touches {
-                kept.end = kept
-                    .end
-                    .take()
-                    .zip(next.end.take())
-                    .map(|(one, other)| one.max(other));
+                kept.end = kept.end.take().zip(next.end.take()).map(|(one, other)| one.max(other));
             }
             touches
         });

@@ -77,9 +77,7 @@ impl UserRecord {
             name: name.to_owned(),
             hash: user.hash.clone().unwrap_or_default().expose().to_vec(),
             roles: user.roles.clone(),
-            options: Some(UserOptions {
-                no_password: user.hash.is_none(),
-            }),
+            options: Some(UserOptions { no_password: user.hash.is_none() }),
         }
     }
 }
@@ -91,10 +89,7 @@ impl RoleRecord {
             key: held.key.clone(),
             range_end: held.range_end.clone(),
         };
-        Self {
-            name: name.to_owned(),
-            permissions: role.permissions.iter().map(permission).collect(),
-        }
+        Self { name: name.to_owned(), permissions: role.permissions.iter().map(permission).collect() }
     }
 }
 
@@ -120,10 +115,7 @@ impl Entry for User {
 impl Entry for Role {
     fn sums(&self, name: &str) -> Sums {
         let stored = RoleRecord::of(name, self).encode_to_vec();
-        let ranges = self
-            .permissions
-            .iter()
-            .map(|held| held.key.len() + held.range_end.len());
+        let ranges = self.permissions.iter().map(|held| held.key.len() + held.range_end.len());
         Sums {
             record_bytes: field_bytes(stored.len() as u64),
             revision_bytes: 0,
@@ -150,11 +142,7 @@ impl Auth {
             return 0;
         }
         let (users, roles) = (self.users.sums(), self.roles.sums());
-        let revisions = if self.users.is_empty() {
-            0
-        } else {
-            field_bytes(users.revision_bytes)
-        };
+        let revisions = if self.users.is_empty() { 0 } else { field_bytes(users.revision_bytes) };
         self.head().encoded_len() + (users.record_bytes + roles.record_bytes + revisions) as usize
     }
 
@@ -187,16 +175,8 @@ impl Auth {
     /// Returns the record, with users and roles ordered by name.
     pub(crate) fn to_record(&self) -> AuthRecord {
         AuthRecord {
-            users: self
-                .users
-                .iter()
-                .map(|(name, user)| UserRecord::of(name, user))
-                .collect(),
-            roles: self
-                .roles
-                .iter()
-                .map(|(name, role)| RoleRecord::of(name, role))
-                .collect(),
+            users: self.users.iter().map(|(name, user)| UserRecord::of(name, user)).collect(),
+            roles: self.roles.iter().map(|(name, role)| RoleRecord::of(name, role)).collect(),
             valid_from: self.users.iter().map(|(_, user)| user.valid_from).collect(),
             ..self.head()
         }

@@ -48,19 +48,13 @@ pub(super) struct Table<T> {
 
 impl<T> Default for Table<T> {
     fn default() -> Self {
-        Self {
-            entries: RedBlackTreeMapSync::new_sync(),
-            sums: Sums::default(),
-        }
+        Self { entries: RedBlackTreeMapSync::new_sync(), sums: Sums::default() }
     }
 }
 
 impl<T> Clone for Table<T> {
     fn clone(&self) -> Self {
-        Self {
-            entries: self.entries.clone(),
-            sums: self.sums,
-        }
+        Self { entries: self.entries.clone(), sums: self.sums }
     }
 }
 
@@ -86,9 +80,7 @@ impl<T: Entry> Table<T> {
 
     /// Returns the entries in the byte order of their names.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &T)> {
-        self.entries
-            .iter()
-            .map(|(name, (entry, _))| (name.as_str(), entry))
+        self.entries.iter().map(|(name, (entry, _))| (name.as_str(), entry))
     }
 
     /// Adds or replaces an entry.

@@ -4,10 +4,7 @@ use super::*;
 use crate::error::{Denied, Rejected};
 
 fn add_user(user: &str) -> AuthChange {
-    AuthChange::UserAdd {
-        user: user.into(),
-        hash: Some(Secret::new(b"hash")),
-    }
+    AuthChange::UserAdd { user: user.into(), hash: Some(Secret::new(b"hash")) }
 }
 
 fn add_role(role: &str) -> AuthChange {
@@ -21,14 +18,7 @@ fn grant_role(user: &str, role: &str) -> AuthChange {
 
 fn grant(access: Access, key: &str, range_end: &str) -> AuthChange {
     let (key, range_end) = (key.into(), range_end.into());
-    AuthChange::RoleGrantPermission {
-        role: "r".into(),
-        permission: Permission {
-            access,
-            key,
-            range_end,
-        },
-    }
+    AuthChange::RoleGrantPermission { role: "r".into(), permission: Permission { access, key, range_end } }
 }
 
 fn enable() -> AuthChange {
@@ -71,45 +61,27 @@ fn the_length_and_the_checksums_that_changes_keep_are_those_of_the_stored_form()
     let (user, role) = (String::from("u"), String::from("r"));
     let many = (0..200).flat_map(|number| {
         let name = "n".repeat(number + 1);
-        [
-            add_user(&name),
-            grant_role(&name, "r"),
-            grant(Access::Read, &name, ""),
-        ]
+        [add_user(&name), grant_role(&name, "r"), grant(Access::Read, &name, "")]
     });
-    let changes = [
-        add_role("r"),
-        add_user(ROOT),
-        grant_role(ROOT, ROOT),
-        add_user("u"),
-    ]
-    .into_iter()
-    .chain(many)
-    .chain([
-        enable(),
-        AuthChange::DiscardTokenKey,
-        AuthChange::UserChangePassword {
-            user: user.clone(),
-            hash: Secret::new(b"a longer hash"),
-        },
-        grant_role("u", "r"),
-        AuthChange::UserRevokeRole {
-            user: user.clone(),
-            role: role.clone(),
-        },
-        AuthChange::UserDelete { user },
-        AuthChange::RoleDelete { role },
-        AuthChange::Disable,
-    ]);
+    let changes = [add_role("r"), add_user(ROOT), grant_role(ROOT, ROOT), add_user("u")]
+        .into_iter()
+        .chain(many)
+        .chain([
+            enable(),
+            AuthChange::DiscardTokenKey,
+            AuthChange::UserChangePassword { user: user.clone(), hash: Secret::new(b"a longer hash") },
+            grant_role("u", "r"),
+            AuthChange::UserRevokeRole { user: user.clone(), role: role.clone() },
+            AuthChange::UserDelete { user },
+            AuthChange::RoleDelete { role },
+            AuthChange::Disable,
+        ]);
     let (mut auth, mut seen) = (Auth::default(), std::collections::BTreeSet::from([None]));
     assert_eq!((auth.encoded_len(), auth.checksums()), (0, None));
     for change in changes {
         auth = auth.with(change).unwrap();
         let read = Auth::decode(auth.encoded()).unwrap();
-        assert_eq!(
-            (auth.encoded_len(), auth.checksums()),
-            (auth.encoded().len(), read.checksums())
-        );
+        assert_eq!((auth.encoded_len(), auth.checksums()), (auth.encoded().len(), read.checksums()));
         assert!(read == auth && seen.insert(auth.checksums()));
     }
 }
@@ -117,14 +89,8 @@ fn the_length_and_the_checksums_that_changes_keep_are_those_of_the_stored_form()
 #[test]
 fn a_change_copies_and_encodes_no_other_user_or_role() {
     let before = enabled();
-    let after = after(
-        before.clone(),
-        [add_user("v"), add_role("s"), grant_role("u", "s")],
-    );
-    assert!(std::ptr::eq(
-        before.user(ROOT).unwrap(),
-        after.user(ROOT).unwrap()
-    ));
+    let after = after(before.clone(), [add_user("v"), add_role("s"), grant_role("u", "s")]);
+    assert!(std::ptr::eq(before.user(ROOT).unwrap(), after.user(ROOT).unwrap()));
     assert!(std::ptr::eq(before.role("r").unwrap(), after.role("r").unwrap()));
     assert!(after.checksums().is_some() && after.encoded.get().is_none());
 }
@@ -140,38 +106,20 @@ fn debug_output_has_no_secret() {
 
 #[test]
 fn credentials_end_with_the_password_the_user_or_the_switch() {
-    let actor = Actor {
-        name: "u".into(),
-        revision: enabled().user("u").unwrap().valid_from,
-    };
+    let actor = Actor { name: "u".into(), revision: enabled().user("u").unwrap().valid_from };
     let decide = |changes: Vec<_>| after(enabled(), changes).rights(Some(&actor)).map(drop);
     let old = Err(Rejected::Denied(Denied::OldRevision));
-    assert_eq!(
-        decide(vec![add_role("other"), grant(Access::Read, "x", "")]),
-        Ok(())
-    );
+    assert_eq!(decide(vec![add_role("other"), grant(Access::Read, "x", "")]), Ok(()));
     let (user, hash) = ("u".to_owned(), Secret::new(b"new"));
     assert_eq!(decide(vec![AuthChange::UserChangePassword { user, hash }]), old);
-    assert_eq!(
-        decide(vec![AuthChange::UserDelete { user: "u".into() }, add_user("u")]),
-        old
-    );
+    assert_eq!(decide(vec![AuthChange::UserDelete { user: "u".into() }, add_user("u")]), old);
     assert_eq!(decide(vec![AuthChange::Disable, enable()]), old);
 }
 
 #[test]
 fn a_grant_replaces_the_access_of_the_same_range_wherever_it_is_listed() {
-    let auth = after(
-        enabled(),
-        [grant(Access::ReadWrite, "a", "d"), grant(Access::Read, "a", "d")],
-    );
-    let held: Vec<_> = auth
-        .role("r")
-        .unwrap()
-        .permissions()
-        .iter()
-        .map(|held| held.access)
-        .collect();
+    let auth = after(enabled(), [grant(Access::ReadWrite, "a", "d"), grant(Access::Read, "a", "d")]);
+    let held: Vec<_> = auth.role("r").unwrap().permissions().iter().map(|held| held.access).collect();
     assert_eq!(held, [Access::Write, Access::Read]);
 }
 
@@ -179,14 +127,8 @@ fn a_grant_replaces_the_access_of_the_same_range_wherever_it_is_listed() {
 fn names_and_the_total_size_are_bounded_and_shrinking_is_always_possible() {
     let denied = |auth: &Auth, change| auth.with(change).err();
     let long = "n".repeat(NAME_BYTES_MAX + 1);
-    assert_eq!(
-        denied(&enabled(), add_user(&long)),
-        Some(Denied::NameTooLong.into())
-    );
-    assert_eq!(
-        denied(&enabled(), add_role(&long)),
-        Some(Denied::NameTooLong.into())
-    );
+    assert_eq!(denied(&enabled(), add_user(&long)), Some(Denied::NameTooLong.into()));
+    assert_eq!(denied(&enabled(), add_role(&long)), Some(Denied::NameTooLong.into()));
     let half = |letter: &str| grant(Access::Read, &letter.repeat(STATE_BYTES_MAX / 2), "");
     let auth = after(enabled(), [half("x")]);
     assert_eq!(denied(&auth, half("y")), Some(Denied::TooLarge.into()));
@@ -200,20 +142,9 @@ fn checks_across_many_adjoining_roles_search_each_role_a_few_times() {
     let key = |number: usize| format!("{number:04}").into_bytes();
     let changes = (0..ROLES).flat_map(|number| {
         let role = format!("r{number}");
-        let permission = Permission {
-            access: Access::Read,
-            key: key(number),
-            range_end: key(number + 1),
-        };
-        let grant = AuthChange::RoleGrantPermission {
-            role: role.as_str().into(),
-            permission,
-        };
-        [
-            Some(add_role(&role)),
-            (number != 700).then_some(grant),
-            Some(grant_role("u", &role)),
-        ]
+        let permission = Permission { access: Access::Read, key: key(number), range_end: key(number + 1) };
+        let grant = AuthChange::RoleGrantPermission { role: role.as_str().into(), permission };
+        [Some(add_role(&role)), (number != 700).then_some(grant), Some(grant_role("u", &role))]
     });
     let auth = after(enabled(), changes.flatten());
     let coverage = || coverage::Coverage::new(&auth, "u", auth.user("u").unwrap(), coverage::Right::Read);
@@ -229,11 +160,7 @@ fn checks_across_many_adjoining_roles_search_each_role_a_few_times() {
     ] {
         let mut fresh = coverage();
         for coverage in [&mut fresh, &mut shared] {
-            assert_eq!(
-                coverage.includes(&key(first), &key(end)),
-                is_covered,
-                "{first}..{end}"
-            );
+            assert_eq!(coverage.includes(&key(first), &key(end)), is_covered, "{first}..{end}");
         }
         assert!(fresh.lookups() < 4 * ROLES, "{first}..{end}: {}", fresh.lookups());
     }
@@ -251,11 +178,7 @@ fn with_many_roles(users: &[String]) -> Auth {
         let (role, key) = (format!("r{number}"), number.to_string().into_bytes());
         changes.push(add_role(&role));
         changes.extend(users.iter().map(|user| grant_role(user, &role)));
-        let permission = Permission {
-            access: Access::Read,
-            key,
-            range_end: Vec::new(),
-        };
+        let permission = Permission { access: Access::Read, key, range_end: Vec::new() };
         changes.push(AuthChange::RoleGrantPermission { role, permission });
     }
     after(enabled(), changes)
@@ -297,10 +220,5 @@ fn the_memory_of_merged_roles_is_bounded() {
 #[test]
 fn granting_a_permission_can_take_one_away() {
     let auth = after(enabled(), [grant(Access::ReadWrite, "a", "")]);
-    assert!(
-        !auth
-            .with(grant(Access::Write, "a", ""))
-            .unwrap()
-            .only_adds_to(&auth)
-    );
+    assert!(!auth.with(grant(Access::Write, "a", "")).unwrap().only_adds_to(&auth));
 }

@@ -28,16 +28,13 @@ impl Backoff {
 
     /// Whether an attempt is due at `now`, with `headroom` bytes.
     pub fn is_due(&self, headroom: u64, now: Instant) -> bool {
-        self.last
-            .is_none_or(|last| headroom > last.headroom || now - last.at >= last.pause)
+        self.last.is_none_or(|last| headroom > last.headroom || now - last.at >= last.pause)
     }
 
     /// Records an attempt that has failed at `now`, with the headroom `before` and `after` it. Returns the
     /// time after which the next one is due whatever the headroom is.
     pub fn record_failure(&mut self, before: u64, after: u64, now: Instant) -> Duration {
-        let pause = self
-            .last
-            .map_or(Self::PAUSE_MIN, |last| PAUSE_MAX.min(last.pause * 2));
+        let pause = self.last.map_or(Self::PAUSE_MIN, |last| PAUSE_MAX.min(last.pause * 2));
         self.last = Some(Failure {
             at: now,
             pause,
@@ -72,10 +69,7 @@ mod tests {
         for (before, after) in [(100, 100), (100, 101), (101, 100)] {
             let mut backoff = Backoff::default();
             backoff.record_failure(before, after, now);
-            assert_eq!(
-                [99, 100, 101].map(|headroom| backoff.is_due(headroom, now)),
-                [false, false, true]
-            );
+            assert_eq!([99, 100, 101].map(|headroom| backoff.is_due(headroom, now)), [false, false, true]);
         }
     }
 }

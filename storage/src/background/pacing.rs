@@ -162,10 +162,7 @@ pub struct IndexFilePolicy {
 
 impl Default for IndexFilePolicy {
     fn default() -> Self {
-        Self {
-            from_rows: 20_000,
-            every: Duration::from_secs(60),
-        }
+        Self { from_rows: 20_000, every: Duration::from_secs(60) }
     }
 }
 
@@ -332,12 +329,7 @@ mod tests {
             let (keys, rows) = (2_000_000, 3_000_000);
             let files = IndexFiles {
                 policy: IndexFilePolicy::default(),
-                age: IndexFileAge {
-                    behind,
-                    void,
-                    keys,
-                    rows,
-                },
+                age: IndexFileAge { behind, void, keys, rows },
                 began,
                 took: Duration::from_secs(took),
                 in_progress: false,
@@ -350,10 +342,7 @@ mod tests {
         assert!(is_due(400_000, false, 300, 1), "many rows");
         assert!(is_due(100_000, false, 10_000, 1), "large rows");
         assert!(is_due(0, true, 300, 1), "a compaction has passed it");
-        assert!(
-            !is_due(400_000, false, 300, 2),
-            "it would take too much of the time"
-        );
+        assert!(!is_due(400_000, false, 300, 2), "it would take too much of the time");
     }
 
     #[test]

@@ -101,11 +101,7 @@ impl RewriteDriver {
             is_shrinking = thread.freeing(|| checkpointer.shrink_replaced_file());
         }
         let has_replaced_files = is_shrinking || thread.freeing(|| checkpointer.close_replaced_files());
-        let afterwards = if has_replaced_files {
-            State::Closing
-        } else {
-            State::Idle
-        };
+        let afterwards = if has_replaced_files { State::Closing } else { State::Idle };
         let result;
         (self.state, result) = match std::mem::take(&mut self.state) {
             State::Ending(result) if !is_shrinking => (afterwards, Some(result)),
@@ -124,10 +120,7 @@ impl RewriteDriver {
             State::Closing => Some(CLOSE_EVERY),
         };
         self.due = pause.map(|pause| thread.now() + pause);
-        Ok(RewriteReport {
-            result,
-            takes_space: checkpointer.has_rewrite_copy() || is_shrinking,
-        })
+        Ok(RewriteReport { result, takes_space: checkpointer.has_rewrite_copy() || is_shrinking })
     }
 }
 
@@ -176,23 +169,12 @@ mod tests {
     fn filled() -> (Store, Checkpointer) {
         let disk = FaultyDisk::new();
         disk.create_directory(Path::new("/d")).unwrap();
-        let options = StoreOptions {
-            database: "/d/db".into(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: "/d/db".into(), cache: CacheBudget::default() };
         let mut store = Store::open(Arc::new(disk), options).unwrap();
         let put = |seq| Proposal {
-            id: CommandId {
-                origin: 1,
-                session: 1,
-                seq,
-            },
+            id: CommandId { origin: 1, session: 1, seq },
             low: seq,
-            command: Command::Put(Put {
-                key: "key".into(),
-                value: vec![1; 1000].into(),
-                ..Put::default()
-            }),
+            command: Command::Put(Put { key: "key".into(), value: vec![1; 1000].into(), ..Put::default() }),
         };
         let batch = encode_batch(&(1..=100).map(put).collect::<Vec<_>>());
         let at = LogPosition { term: 1, index: 0 };
@@ -228,22 +210,11 @@ mod tests {
         let reader = store.reader().tables().newest();
         for _ in 0..2 {
             driver.start(now);
-            while driver
-                .step(&mut checkpointer, true, &now)
-                .unwrap()
-                .result
-                .is_none()
-            {}
+            while driver.step(&mut checkpointer, true, &now).unwrap().result.is_none() {}
             assert_eq!(driver.pause(now), Some(CLOSE_EVERY));
         }
         drop(reader);
-        assert!(
-            driver
-                .step(&mut checkpointer, false, &now)
-                .unwrap()
-                .result
-                .is_none()
-        );
+        assert!(driver.step(&mut checkpointer, false, &now).unwrap().result.is_none());
         assert_eq!(driver.pause(now), None);
     }
 }

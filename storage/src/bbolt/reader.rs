@@ -74,16 +74,12 @@ impl Reader {
                 continue;
             }
             let mut page = [0; META_BYTES];
-            file.read_exact_at(&mut page, offset.into())
-                .map_err(|error| Fault::io("read", path, error))?;
+            file.read_exact_at(&mut page, offset.into()).map_err(|error| Fault::io("read", path, error))?;
             has_magic |= MetaPage::has_magic(&page);
             let found = MetaPage::decode(&page).filter(|meta| {
                 PAGE_SIZES.contains(&meta.page_bytes) && [0, meta.page_bytes].contains(&offset)
             });
-            newest = found
-                .into_iter()
-                .chain(newest)
-                .max_by_key(|meta| meta.transaction);
+            newest = found.into_iter().chain(newest).max_by_key(|meta| meta.transaction);
         }
         let meta = match newest {
             Some(meta) => meta,
@@ -102,11 +98,7 @@ impl Reader {
             let what = format!("the file is truncated: it should have at least {needed} bytes");
             return Err(Fault::damaged(path, length, what));
         }
-        Ok(Self {
-            file,
-            path: path.to_owned(),
-            meta,
-        })
+        Ok(Self { file, path: path.to_owned(), meta })
     }
 
     /// The size of the database in bytes. The file can be longer.

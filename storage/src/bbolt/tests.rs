@@ -49,9 +49,7 @@ fn read(bytes: &[u8]) -> Result<Content, Fault> {
 }
 
 fn random_bytes(random: &mut Random, length_max: u64) -> Vec<u8> {
-    (0..=random.below(length_max))
-        .map(|_| random.number() as u8)
-        .collect()
+    (0..=random.below(length_max)).map(|_| random.number() as u8).collect()
 }
 
 /// One bucket with `leaves` leaves of one pair each.
@@ -62,9 +60,7 @@ fn with_leaves(leaves: u8) -> Content {
 
 /// The offsets of the branches, in a file whose nodes all have one page.
 fn branches(file: &[u8]) -> impl Iterator<Item = usize> {
-    (0..file.len())
-        .step_by(PAGE)
-        .filter(|at| u16::from(file[at + 8]) == BRANCH_NODE)
+    (0..file.len()).step_by(PAGE).filter(|at| u16::from(file[at + 8]) == BRANCH_NODE)
 }
 
 #[test]
@@ -88,13 +84,7 @@ fn random_content_reads_back() {
 fn every_branch_has_two_children() {
     for leaves in 2..60 {
         let file = write(&with_leaves(leaves));
-        assert_eq!(
-            branches(&file)
-                .map(|at| file[at + 10])
-                .min()
-                .map(|count| count >= 2),
-            Some(true)
-        );
+        assert_eq!(branches(&file).map(|at| file[at + 10]).min().map(|count| count >= 2), Some(true));
         assert_eq!(read(&file).unwrap(), with_leaves(leaves));
     }
 }

@@ -68,12 +68,8 @@ impl<W: Write> Writer<W> {
     pub fn new(mut output: W, layout: Layout) -> io::Result<Self> {
         // bbolt writes transaction n to page n % 2.
         for (id, transaction) in [(0, 2), (1, 1)] {
-            let meta = MetaPage {
-                page_bytes: PAGE_BYTES,
-                root: layout.root,
-                pages: layout.pages,
-                transaction,
-            };
+            let meta =
+                MetaPage { page_bytes: PAGE_BYTES, root: layout.root, pages: layout.pages, transaction };
             output.write_all(&meta.encode(id))?;
         }
         Ok(Self::after_meta(output, Some(layout)))
@@ -81,10 +77,7 @@ impl<W: Write> Writer<W> {
 
     fn after_meta(output: W, announced: Option<Layout>) -> Self {
         Self {
-            pages: Pages {
-                output,
-                next: FIRST_DATA_PAGE,
-            },
+            pages: Pages { output, next: FIRST_DATA_PAGE },
             announced,
             buckets: Tree::default(),
             current: Tree::default(),
@@ -115,10 +108,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Those of the output, and an error if the content is not what was measured.
     pub fn finish(mut self) -> io::Result<Layout> {
-        let layout = Layout {
-            root: self.buckets.finish(&mut self.pages)?,
-            pages: self.pages.next,
-        };
+        let layout = Layout { root: self.buckets.finish(&mut self.pages)?, pages: self.pages.next };
         if self.announced.is_some_and(|announced| announced != layout) {
             return Err(io::Error::other("the content changed between the two passes"));
         }
@@ -190,10 +180,7 @@ impl Tree {
 
     fn close_leaf(&mut self, pages: &mut Pages<impl Write>) -> io::Result<()> {
         let first_key = self.elements.first().map_or(0, |(_, key, _)| *key);
-        let leaf = (
-            self.data[..first_key].to_vec(),
-            pages.leaf(&self.elements, &self.data)?,
-        );
+        let leaf = (self.data[..first_key].to_vec(), pages.leaf(&self.elements, &self.data)?);
         self.elements.clear();
         self.data.clear();
         self.add_child(pages, 0, leaf)

@@ -40,10 +40,7 @@ pub struct Actor {
 impl Actor {
     /// Returns an actor whose credentials do not depend on a password, such as a client certificate.
     pub fn named(name: impl Into<Arc<str>>) -> Self {
-        Self {
-            name: name.into(),
-            revision: u64::MAX,
-        }
+        Self { name: name.into(), revision: u64::MAX }
     }
 
     /// Whether a change of the user's password voids these credentials.
@@ -66,9 +63,7 @@ pub enum Access {
 impl Access {
     /// Returns the access with this number.
     pub fn of(number: i32) -> Option<Self> {
-        [Self::Read, Self::Write, Self::ReadWrite]
-            .into_iter()
-            .find(|access| *access as i32 == number)
+        [Self::Read, Self::Write, Self::ReadWrite].into_iter().find(|access| *access as i32 == number)
     }
 }
 

@@ -236,11 +236,7 @@ pub struct CommandId {
 impl CommandId {
     /// The id of a [`Command::CheckpointLeases`] that is appended once and never resent. It belongs to no
     /// session, and apply reports no outcome for it.
-    pub const NONE: Self = Self {
-        origin: 0,
-        session: 0,
-        seq: 0,
-    };
+    pub const NONE: Self = Self { origin: 0, session: 0, seq: 0 };
 }
 
 /// A command on its way through the log.

@@ -191,10 +191,7 @@ mod tests {
     fn a_failed_open_falls_back_only_if_direct_io_is_unsupported_or_resources_are_short() {
         let after = |code| Direct::from_opened(Err(io::Error::from_raw_os_error(code)));
         for code in [libc::EINVAL, libc::ENOENT, libc::EACCES] {
-            assert!(
-                after(code).unwrap().unwrap().file.is_none(),
-                "{code} is permanent"
-            );
+            assert!(after(code).unwrap().unwrap().file.is_none(), "{code} is permanent");
         }
         for code in [libc::EMFILE, libc::ENFILE, libc::ENOMEM] {
             assert!(after(code).unwrap().is_none(), "{code} is retried");
@@ -215,8 +212,7 @@ mod tests {
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 for sector in 0..SECTORS {
-                    file.write_past_cache(&pattern(sector, 512), 512 * sector as u64)
-                        .unwrap();
+                    file.write_past_cache(&pattern(sector, 512), 512 * sector as u64).unwrap();
                     written.store(sector + 1, Ordering::Release);
                 }
             });

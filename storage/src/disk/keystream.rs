@@ -23,10 +23,7 @@ impl Keystream {
     /// Encrypts or decrypts `bytes`, which lie at `offset` of the file.
     pub fn apply(&self, bytes: &mut [u8], offset: u64) {
         const BLOCK_BYTES: usize = AES_CTR_IV_LEN;
-        let (block, skipped) = (
-            offset / BLOCK_BYTES as u64,
-            (offset % BLOCK_BYTES as u64) as usize,
-        );
+        let (block, skipped) = (offset / BLOCK_BYTES as u64, (offset % BLOCK_BYTES as u64) as usize);
         let (head, rest) = bytes.split_at_mut(bytes.len().min(BLOCK_BYTES - skipped));
         let mut first = [0; BLOCK_BYTES];
         first[skipped..][..head.len()].copy_from_slice(head);
@@ -50,11 +47,7 @@ mod tests {
         let (keystream, plain): (_, Vec<u8>) = (Keystream::random(), (0..70).collect());
         let mut hidden = plain.clone();
         keystream.apply(&mut hidden, 0);
-        assert!(
-            hidden
-                .windows(8)
-                .all(|part| !plain.windows(8).any(|other| other == part))
-        );
+        assert!(hidden.windows(8).all(|part| !plain.windows(8).any(|other| other == part)));
         for (start, end) in (0..70).flat_map(|start| (start..=70).map(move |end| (start, end))) {
             let mut part = hidden[start..end].to_vec();
             keystream.apply(&mut part, start as u64);

@@ -39,19 +39,13 @@ pub struct RealDisk {
 impl RealDisk {
     /// The disk as it should be used: a sync waits for the device.
     pub const fn new() -> Self {
-        Self {
-            syncs: true,
-            punches_holes: true,
-        }
+        Self { syncs: true, punches_holes: true }
     }
 
     /// A disk whose syncs do nothing, for `--unsafe-no-fsync`: a power loss or a crash of the kernel can lose
     /// acknowledged writes, and what is left may not start.
     pub const fn without_sync() -> Self {
-        Self {
-            syncs: false,
-            punches_holes: true,
-        }
+        Self { syncs: false, punches_holes: true }
     }
 
     /// Sets whether files may have holes punched in them, which is the default. If not,
@@ -74,23 +68,14 @@ impl RealDisk {
     }
 
     fn create_directory_with(&self, path: &Path, prepare: fn(&Path)) -> io::Result<()> {
-        let missing: Vec<&Path> = path
-            .ancestors()
-            .take_while(|ancestor| !names_something(ancestor))
-            .collect();
+        let missing: Vec<&Path> =
+            path.ancestors().take_while(|ancestor| !names_something(ancestor)).collect();
         prepare(path);
-        DirBuilder::new()
-            .recursive(true)
-            .mode(DIRECTORY_MODE)
-            .create(path)?;
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
         // Each new name is an entry in its parent, which is durable only after the parent's sync.
         for made in missing {
             if let Some(parent) = made.parent() {
-                self.sync_directory(if parent.as_os_str().is_empty() {
-                    Path::new(".")
-                } else {
-                    parent
-                })?;
+                self.sync_directory(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })?;
             }
         }
         Ok(())
@@ -268,10 +253,7 @@ impl DiskFile for RealFile {
         let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
         match path.metadata().map(identity) {
             Ok(named) => self.file.metadata().is_ok_and(|own| identity(own) != named),
-            Err(error) => matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ),
+            Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
         }
     }
 
@@ -388,10 +370,7 @@ mod tests {
         };
         let reader = File::open(&file).unwrap();
         as_on_nfs(&reader).unwrap();
-        assert_eq!(
-            lock_exclusively(file.as_file()).unwrap_err().kind(),
-            io::ErrorKind::WouldBlock
-        );
+        assert_eq!(lock_exclusively(file.as_file()).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         reader.unlock().unwrap();
         lock_exclusively(file.as_file()).unwrap();
         assert_eq!(as_on_nfs(&reader).unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -419,8 +398,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let file = RealDisk::new().open(&scratch.path().join("file"), true).unwrap();
         file.write_all_at(&[7; 10_000], 0).unwrap();
-        file.write_back_in_parts(&[0..4096, 4096..8192], Duration::from_millis(1))
-            .unwrap();
+        file.write_back_in_parts(&[0..4096, 4096..8192], Duration::from_millis(1)).unwrap();
         file.write_all_at(&[8; 4096], 4096).unwrap();
         file.sync().unwrap();
         let mut bytes = [0; 10_000];
@@ -431,9 +409,7 @@ mod tests {
             return;
         }
         // No place that a file can have.
-        let error = file
-            .write_back_in_parts(&[0..1, u64::MAX - 1..u64::MAX], Duration::ZERO)
-            .unwrap_err();
+        let error = file.write_back_in_parts(&[0..1, u64::MAX - 1..u64::MAX], Duration::ZERO).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
     }
 
@@ -465,10 +441,7 @@ mod tests {
         disk.create_directory(&directory).unwrap();
         let path = directory.join("file");
         assert!(!disk.exists(&path));
-        assert_eq!(
-            disk.open(&path, false).unwrap_err().kind(),
-            io::ErrorKind::NotFound
-        );
+        assert_eq!(disk.open(&path, false).unwrap_err().kind(), io::ErrorKind::NotFound);
 
         let file = disk.open(&path, true).unwrap();
         file.write_all_at(b"after a gap", 10).unwrap();
@@ -525,10 +498,7 @@ mod tests {
         let disk = RealDisk::new().with_hole_punching(false);
         let file = disk.open(&path, true).unwrap();
         file.write_all_at(&[7; 8192], 0).unwrap();
-        assert_eq!(
-            file.make_hole(0, 4096).unwrap_err().kind(),
-            io::ErrorKind::Unsupported
-        );
+        assert_eq!(file.make_hole(0, 4096).unwrap_err().kind(), io::ErrorKind::Unsupported);
         assert_eq!(std::fs::read(&path).unwrap(), [7; 8192]);
     }
 

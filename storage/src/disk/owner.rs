@@ -46,10 +46,7 @@ pub fn prepare_directory(path: &Path) {
     if path.symlink_metadata().is_ok() {
         return;
     }
-    path.parent()
-        .into_iter()
-        .filter(|parent| *parent != Path::new(""))
-        .for_each(prepare_directory);
+    path.parent().into_iter().filter(|parent| *parent != Path::new("")).for_each(prepare_directory);
     give(path, |directory, name| {
         rustix::fs::mkdirat(directory, name, Mode::RWXU)?;
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -85,10 +82,7 @@ fn recipient(path: &Path) -> Option<(File, (u32, u32))> {
     let directory = File::open(parent).ok()?;
     let is_users = |found: std::io::Result<Metadata>| found.is_ok_and(|found| found.uid() == user);
     // The user can make a path through one of its directories or links lead anywhere.
-    let may_be_redirected = || {
-        parent
-            .ancestors()
-            .any(|step| is_users(step.metadata()) || is_users(step.symlink_metadata()))
-    };
+    let may_be_redirected =
+        || parent.ancestors().any(|step| is_users(step.metadata()) || is_users(step.symlink_metadata()));
     (is_users(directory.metadata()) || !may_be_redirected()).then_some((directory, owner))
 }

@@ -41,10 +41,7 @@ impl ReadOnlyDisk {
 
     /// As [`ReadOnlyDisk::with_file`], for a file that `keystream` has encrypted, if there is one.
     pub fn with_hidden_file(path: &Path, file: File, keystream: Option<Keystream>) -> io::Result<Self> {
-        let file = KeptFile {
-            keystream,
-            ..KeptFile::over(file)?
-        };
+        let file = KeptFile { keystream, ..KeptFile::over(file)? };
         let files = BTreeMap::from([(path.to_owned(), Some(Arc::new(file)))]);
         Ok(Self { files: files.into() })
     }
@@ -154,20 +151,13 @@ impl KeptFile {
         Ok(Self {
             real: Some(real),
             keystream: None,
-            changes: RwLock::new(Changes {
-                length,
-                real_length: length,
-                pages: BTreeMap::new(),
-            }),
+            changes: RwLock::new(Changes { length, real_length: length, pages: BTreeMap::new() }),
         })
     }
 
     /// Fills `buffer`, with zeros where nothing is.
     fn read(&self, changes: &Changes, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let real_bytes = changes
-            .real_length
-            .saturating_sub(offset)
-            .min(buffer.len() as u64);
+        let real_bytes = changes.real_length.saturating_sub(offset).min(buffer.len() as u64);
         let (front, rest) = buffer.split_at_mut(usize::try_from(real_bytes).unwrap_or(usize::MAX));
         match &self.real {
             Some(real) => real.read_exact_at(front, offset)?,

@@ -40,9 +40,7 @@ impl SmallFile {
         };
         match read() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read
-                .map(Some)
-                .map_err(|source| Fault::io("read", &self.path, source)),
+            read => read.map(Some).map_err(|source| Fault::io("read", &self.path, source)),
         }
     }
 

@@ -65,13 +65,7 @@ impl DiskSpace {
 
     /// Creates a measurement from these numbers of bytes.
     pub fn new(free_bytes: u64, total_bytes: u64) -> Self {
-        Self {
-            free_bytes,
-            unprivileged_bytes: free_bytes,
-            total_bytes,
-            free_inodes: None,
-            device: None,
-        }
+        Self { free_bytes, unprivileged_bytes: free_bytes, total_bytes, free_inodes: None, device: None }
     }
 
     /// Measures the file system that holds `path`. Returns `None` if that reports no size.
@@ -148,9 +142,7 @@ impl DiskSpace {
     /// Returns the free share in thousandths.
     pub fn free_permille(self) -> u64 {
         let share = (u128::from(self.free_bytes) * 1000).checked_div(self.total_bytes.into());
-        share
-            .and_then(|share| u64::try_from(share).ok())
-            .map_or(1000, |share| share.min(1000))
+        share.and_then(|share| u64::try_from(share).ok()).map_or(1000, |share| share.min(1000))
     }
 }
 
@@ -171,10 +163,7 @@ mod tests {
     #[test]
     fn a_spare_leaves_the_last_reserve_and_the_last_inodes() {
         let fits = |free_bytes, total_bytes, free_inodes| {
-            let numbers = DiskSpace {
-                free_inodes,
-                ..DiskSpace::new(free_bytes, total_bytes)
-            };
+            let numbers = DiskSpace { free_inodes, ..DiskSpace::new(free_bytes, total_bytes) };
             SpaceReport(numbers).has_room_for_spare(1000)
         };
         assert!(fits(1100, 6400, None) && !fits(1099, 6400, None));

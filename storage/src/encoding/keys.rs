@@ -61,10 +61,7 @@ impl Key {
             let derived = root.expand(&info, &AES_256_GCM_SIV);
             LessSafeKey::new(UnboundKey::from(derived.expect("HKDF can derive 32 bytes")))
         };
-        Self {
-            id: KeyId(u64::from_be_bytes(*id)),
-            ciphers: LABELS.map(derive),
-        }
+        Self { id: KeyId(u64::from_be_bytes(*id)), ciphers: LABELS.map(derive) }
     }
 
     pub(crate) fn id(&self) -> KeyId {
@@ -122,10 +119,7 @@ impl Keyring {
     /// If there are more than [`KEYS_MAX`] secrets.
     pub fn new(secrets: &[[u8; KEY_BYTES]], encrypts: bool) -> Self {
         assert!(secrets.len() <= KEYS_MAX, "too many keys");
-        Self {
-            keys: secrets.iter().map(|secret| Arc::new(Key::new(secret))).collect(),
-            encrypts,
-        }
+        Self { keys: secrets.iter().map(|secret| Arc::new(Key::new(secret))).collect(), encrypts }
     }
 
     /// Returns the ids of all keys, newest first.
@@ -151,10 +145,9 @@ impl Keyring {
                 path: path.to_owned(),
                 what: match given.is_empty() {
                     true => format!("it is encrypted with key {id}, and no key was given"),
-                    false => format!(
-                        "it is encrypted with key {id}, and the keys given are {}",
-                        given.join(", ")
-                    ),
+                    false => {
+                        format!("it is encrypted with key {id}, and the keys given are {}", given.join(", "))
+                    }
                 },
             }
         })
@@ -183,10 +176,7 @@ mod tests {
             let mut flipped = sealed.clone();
             flipped[at] ^= 1;
             assert_eq!(key.open(Purpose::Row, (7, 1), b"head", flipped), None);
-            assert_eq!(
-                key.open(Purpose::Row, (7, 1), b"head", sealed[..at].to_vec()),
-                None
-            );
+            assert_eq!(key.open(Purpose::Row, (7, 1), b"head", sealed[..at].to_vec()), None);
         }
     }
 

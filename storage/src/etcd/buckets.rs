@@ -58,11 +58,7 @@ pub(super) fn write_first(
 /// orders it.
 pub(super) fn write_leases(writer: &mut Writer<impl Write>, leases: &BTreeMap<u64, i64>) -> io::Result<()> {
     for (id, ttl) in leases {
-        let lease = schema::Lease {
-            id: id.cast_signed(),
-            ttl: *ttl,
-            remaining_ttl: 0,
-        };
+        let lease = schema::Lease { id: id.cast_signed(), ttl: *ttl, remaining_ttl: 0 };
         writer.put(&id.to_be_bytes(), &lease.encode_to_vec())?;
     }
     writer.end_bucket(schema::LEASE)

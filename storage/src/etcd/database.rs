@@ -64,10 +64,7 @@ impl Header {
     /// The position of the last applied log entry. Its term is 0 if the file has none.
     pub fn position(&self) -> LogPosition {
         let own = self.origin.as_ref().map(|origin| origin.position.term);
-        LogPosition {
-            term: own.or(self.term).unwrap_or(0),
-            index: self.consistent_index,
-        }
+        LogPosition { term: own.or(self.term).unwrap_or(0), index: self.consistent_index }
     }
 
     pub(super) fn alarm_records(&self) -> Vec<AlarmRecord> {
@@ -92,9 +89,7 @@ impl Database {
     /// # Errors
     /// [`Fault::Unusable`] if it is not etcd's, or is of a newer etcd; [`Fault::Damaged`]; [`Fault::Io`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
-        let file = disk
-            .open(path, false)
-            .map_err(|error| Fault::io("open", path, error))?;
+        let file = disk.open(path, false).map_err(|error| Fault::io("open", path, error))?;
         let file_bytes = file.length().map_err(|error| Fault::io("read", path, error))?;
         let reader = Reader::open(Arc::clone(&file), path)?;
         let mut database = Self {
@@ -109,10 +104,8 @@ impl Database {
             return Err(database.unusable("a bbolt file, but not etcd's: it has no key or meta bucket"));
         }
         // The small buckets that nothing else reads must be intact too.
-        for bucket in database
-            .buckets
-            .iter()
-            .filter(|bucket| ![schema::KEY, schema::LEASE].contains(&bucket.name()))
+        for bucket in
+            database.buckets.iter().filter(|bucket| ![schema::KEY, schema::LEASE].contains(&bucket.name()))
         {
             database.for_each(bucket.name(), |_, _| Some(()))?;
         }
@@ -141,11 +134,7 @@ impl Database {
     /// [`Fault::Damaged`] if the digest is missing or wrong, and [`Fault::Io`].
     pub fn verify_digest(&self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
         if !self.has_digest() {
-            return Err(Fault::damaged(
-                &self.path,
-                self.file_bytes,
-                "the SHA-256 digest is missing",
-            ));
+            return Err(Fault::damaged(&self.path, self.file_bytes, "the SHA-256 digest is missing"));
         }
         let failed = |error: io::Error| Fault::io("read", &self.path, error);
         let end = self.file_bytes - DIGEST_BYTES;
@@ -160,11 +149,7 @@ impl Database {
         let mut stored = [0; DIGEST_BYTES as usize];
         self.file.read_exact_at(&mut stored, end).map_err(failed)?;
         if context.finish().as_ref() != stored {
-            return Err(Fault::damaged(
-                &self.path,
-                end,
-                "the SHA-256 digest does not match the content",
-            ));
+            return Err(Fault::damaged(&self.path, end, "the SHA-256 digest does not match the content"));
         }
         Ok(())
     }
@@ -197,9 +182,7 @@ impl Database {
     /// Returns the rows of the key history, in revision order.
     pub fn changes(&self) -> Changes<'_> {
         Changes {
-            cursor: self
-                .reader
-                .cursor(self.bucket(schema::KEY).expect("checked by open")),
+            cursor: self.reader.cursor(self.bucket(schema::KEY).expect("checked by open")),
             newest: None,
             bump_row: None,
         }
@@ -212,9 +195,7 @@ impl Database {
     /// As for [`Changes::next_change`].
     pub fn newest(&self) -> Result<(u64, Option<Change>), Fault> {
         let mut changes = Changes {
-            cursor: self
-                .reader
-                .last_leaf(self.bucket(schema::KEY).expect("checked by open"))?,
+            cursor: self.reader.last_leaf(self.bucket(schema::KEY).expect("checked by open"))?,
             ..self.changes()
         };
         let mut newest = None;
@@ -227,17 +208,12 @@ impl Database {
 
     /// Returns the name of each bucket and a cursor over it, ordered by name.
     pub(super) fn cursors(&self) -> impl Iterator<Item = (&[u8], Cursor<'_>)> {
-        self.buckets
-            .iter()
-            .map(|bucket| (bucket.name(), self.reader.cursor(bucket)))
+        self.buckets.iter().map(|bucket| (bucket.name(), self.reader.cursor(bucket)))
     }
 
     /// Returns a fault that says why this file cannot be used.
     pub(super) fn unusable(&self, what: impl Into<String>) -> Fault {
-        Fault::Unusable {
-            path: self.path.clone(),
-            what: what.into(),
-        }
+        Fault::Unusable { path: self.path.clone(), what: what.into() }
     }
 
     fn bucket(&self, name: &[u8]) -> Option<&Bucket> {
@@ -253,10 +229,7 @@ impl Database {
         let mut cursor = self.reader.cursor(bucket);
         while let Some((key, value)) = cursor.next_pair()? {
             decode(&key, &value).ok_or_else(|| {
-                cursor.damaged(format!(
-                    "the {} bucket has an invalid record",
-                    name.escape_ascii()
-                ))
+                cursor.damaged(format!("the {} bucket has an invalid record", name.escape_ascii()))
             })?;
         }
         Ok(())
@@ -290,18 +263,14 @@ impl Database {
         self.for_each(schema::ALARM, |key, _| {
             let alarm = AlarmRecord::decode(key).ok()?;
             let kind = *schema::ALARM_KINDS.get(usize::try_from(alarm.kind).ok()?)?;
-            header
-                .alarms
-                .extend((kind != AlarmKind::None).then_some((alarm.member, kind)));
+            header.alarms.extend((kind != AlarmKind::None).then_some((alarm.member, kind)));
             Some(())
         })?;
         // etcd keeps unknown keys, so a restored etcd and its snapshots have that of the file which it was
         // restored from.
         let is_etcds = header.cluster_version.is_some() || header.term.is_some();
         let index = header.consistent_index;
-        header
-            .origin
-            .take_if(|origin| is_etcds || origin.position.index != index);
+        header.origin.take_if(|origin| is_etcds || origin.position.index != index);
         header.auth = self.read_auth()?;
         header.removed_members.sort_unstable();
         header.removed_members.dedup();
@@ -327,16 +296,12 @@ impl Database {
             bytes <= STATE_BYTES_MAX
         };
         self.for_each(schema::AUTH_USERS, |key, value| {
-            let user = UserRecord::decode(value)
-                .ok()
-                .filter(|user| user.name.as_bytes() == key)?;
+            let user = UserRecord::decode(value).ok().filter(|user| user.name.as_bytes() == key)?;
             record.users.extend(fits(value).then_some(user));
             Some(())
         })?;
         self.for_each(schema::AUTH_ROLES, |key, value| {
-            let role = RoleRecord::decode(value)
-                .ok()
-                .filter(|role| role.name.as_bytes() == key)?;
+            let role = RoleRecord::decode(value).ok().filter(|role| role.name.as_bytes() == key)?;
             record.roles.extend(fits(value).then_some(role));
             Some(())
         })?;
@@ -451,14 +416,8 @@ fn record(revision: Revision, is_tombstone: bool, value: &[u8]) -> Option<Bytes>
     let main = revision.main.cast_signed();
     let kv = KeyValue::decode(value).filter(|kv| !kv.key.is_empty() && main > 1)?;
     if is_tombstone {
-        let key_alone = KeyValue {
-            key: kv.key,
-            ..KeyValue::default()
-        };
-        let tombstone = KeyValue {
-            mod_revision: main,
-            ..key_alone
-        };
+        let key_alone = KeyValue { key: kv.key, ..KeyValue::default() };
+        let tombstone = KeyValue { mod_revision: main, ..key_alone };
         return (kv == key_alone).then(|| tombstone.to_bytes());
     }
     let is_valid = kv.mod_revision == main

@@ -58,13 +58,7 @@ impl Export {
         let txn = tables.newest();
         let (meta, _) = txn.state()?;
         let extras = Extras::of(&meta, &tables)?;
-        Ok(Self {
-            txn,
-            meta,
-            extras,
-            seed: None,
-            tables,
-        })
+        Ok(Self { txn, meta, extras, seed: None, tables })
     }
 
     /// Makes the file the database of a member of `seed`.
@@ -120,11 +114,7 @@ impl Export {
         buckets::write_first(&mut writer, &alarms, &self.extras.auth)?;
         self.write_rows(&mut writer, rows, progress)?;
         self.write_leases(&mut writer)?;
-        let Meta {
-            compact_finished,
-            compact_scheduled,
-            ..
-        } = self.meta;
+        let Meta { compact_finished, compact_scheduled, .. } = self.meta;
         let seed = self.seed.clone();
         let purpose = seed.map_or_else(|| Purpose::Snapshot(self.origin()), Purpose::Seed);
         buckets::write_last(&mut writer, &purpose, compact_finished, compact_scheduled)?;
@@ -158,10 +148,7 @@ impl Export {
                         format!("row {revision} is not a valid key-value pair"),
                     )
                 })?;
-                let key_alone = KeyValue {
-                    key: kv.key,
-                    ..KeyValue::default()
-                };
+                let key_alone = KeyValue { key: kv.key, ..KeyValue::default() };
                 writer.put(&key, &key_alone.to_bytes())?;
             } else {
                 writer.put(&key, &row.kv)?;
@@ -183,11 +170,7 @@ impl Export {
             let mut leases = self.txn.leases()?;
             while let Some((lease, _checkpoint)) = leases.next()? {
                 if (lease.id < 0) == negative {
-                    let value = schema::Lease {
-                        id: lease.id,
-                        ttl: lease.ttl,
-                        remaining_ttl: 0,
-                    };
+                    let value = schema::Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: 0 };
                     writer.put(&lease.id.to_be_bytes(), &value.encode_to_vec())?;
                 }
             }

@@ -124,9 +124,7 @@ fn build(
     }
     let mut bump_row = changes.bump_row();
     if let Some(Rewrite { bump, .. }) = import.rewrite {
-        let bumped = newest
-            .checked_add(bump)
-            .filter(|bumped| (newest + 1..=COUNTER_MAX).contains(bumped));
+        let bumped = newest.checked_add(bump).filter(|bumped| (newest + 1..=COUNTER_MAX).contains(bumped));
         let bumped =
             bumped.ok_or_else(|| source.unusable(format!("revision {newest} cannot be raised by {bump}")))?;
         // The compaction makes every watcher of the former history fail, so that its client lists again.

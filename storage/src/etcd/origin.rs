@@ -70,13 +70,7 @@ impl Origin {
 
     /// Decodes the output of [`Origin::encode`]; `None` if it is invalid.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let Record {
-            term,
-            index,
-            history_id,
-            members,
-            removed_members,
-        } = Record::decode(bytes).ok()?;
+        let Record { term, index, history_id, members, removed_members } = Record::decode(bytes).ok()?;
         let members = members.into_iter().map(|member| MemberRecord {
             id: member.id,
             name: member.name,

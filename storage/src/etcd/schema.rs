@@ -86,10 +86,7 @@ pub(super) fn decode_member_id(key: &[u8]) -> Option<u64> {
 
 /// Decodes the major and minor number of a version such as `3.7.0`.
 pub(super) fn decode_version(text: &[u8]) -> Option<(u32, u32)> {
-    let mut numbers = str::from_utf8(text)
-        .ok()?
-        .split('.')
-        .map(|number| number.parse().ok());
+    let mut numbers = str::from_utf8(text).ok()?.split('.').map(|number| number.parse().ok());
     let (major, minor, _patch) = (numbers.next()??, numbers.next()??, numbers.next()??);
     numbers.next().is_none().then_some((major, minor))
 }

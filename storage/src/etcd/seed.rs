@@ -45,10 +45,7 @@ impl Seed {
 
     /// The position of the data in etcd's log. Source: `etcdutl snapshot restore`.
     pub fn position(&self) -> LogPosition {
-        LogPosition {
-            term: 1,
-            index: self.members.len() as u64,
-        }
+        LogPosition { term: 1, index: self.members.len() as u64 }
     }
 
     /// Writes the database with the data of the snapshot `source`, and then its digest, as an
@@ -69,11 +66,7 @@ impl Seed {
     /// 3.5 load the members.
     pub fn snap_file(&self, v2_store: Vec<u8>) -> (String, Vec<u8>) {
         let LogPosition { term, index } = self.position();
-        let metadata = SnapshotMetadata {
-            configuration: self.configuration.clone(),
-            index,
-            term,
-        };
+        let metadata = SnapshotMetadata { configuration: self.configuration.clone(), index, term };
         let data = Snapshot { v2_store, metadata }.encode_to_vec();
         let crc = crc32c::append(0, &data);
         let name = format!("{term:016x}-{index:016x}.snap");
@@ -83,20 +76,9 @@ impl Seed {
     /// Returns the name and the content of the only WAL segment of member `member_id`.
     pub fn wal_segment(&self, cluster_id: u64, member_id: u64) -> (String, Vec<u8>) {
         let LogPosition { term, index } = self.position();
-        let ids = Metadata {
-            member_id,
-            cluster_id,
-        };
-        let state = HardState {
-            term,
-            vote: 0,
-            commit: index,
-        };
-        let snapshot = WalSnapshot {
-            index,
-            term,
-            configuration: Some(self.configuration.clone()),
-        };
+        let ids = Metadata { member_id, cluster_id };
+        let state = HardState { term, vote: 0, commit: index };
+        let snapshot = WalSnapshot { index, term, configuration: Some(self.configuration.clone()) };
         let (mut segment, mut crc) = (Vec::new(), 0);
         for (kind, data) in [
             (record::CRC, Vec::new()),
@@ -114,10 +96,7 @@ impl Seed {
 
     /// Writes the buckets `members` and `members_removed`.
     pub(super) fn write_members(&self, writer: &mut Writer<impl Write>) -> io::Result<()> {
-        for (name, pairs) in [
-            (schema::MEMBERS, &self.members),
-            (schema::MEMBERS_REMOVED, &self.removed),
-        ] {
+        for (name, pairs) in [(schema::MEMBERS, &self.members), (schema::MEMBERS_REMOVED, &self.removed)] {
             for (id, value) in pairs {
                 writer.put(id.as_bytes(), value)?;
             }

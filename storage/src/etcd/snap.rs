@@ -63,15 +63,10 @@ impl Snap {
     /// # Errors
     /// [`Fault::Io`].
     pub fn newest(disk: &dyn Disk, directory: &Path, committed: u64) -> Result<Option<Self>, Fault> {
-        let names = disk
-            .list(directory)
-            .map_err(|error| Fault::io("list", directory, error))?;
+        let names = disk.list(directory).map_err(|error| Fault::io("list", directory, error))?;
         let index_of =
             |name: &String| u64::from_str_radix(name.strip_suffix(".snap")?.split_once('-')?.1, 16).ok();
-        let mut files: Vec<_> = names
-            .iter()
-            .filter_map(|name| Some((index_of(name)?, name)))
-            .collect();
+        let mut files: Vec<_> = names.iter().filter_map(|name| Some((index_of(name)?, name))).collect();
         files.sort_unstable();
         for (index, name) in files.into_iter().rev().filter(|(index, _)| *index <= committed) {
             let path = directory.join(name);
@@ -83,11 +78,7 @@ impl Snap {
             let envelope =
                 envelope.filter(|file| !file.data.is_empty() && crc32c::append(0, &file.data) == file.crc);
             if let Some(Ok(Snapshot { data, metadata })) = envelope.map(|file| Snapshot::decode(file.data)) {
-                return Ok(Some(Self {
-                    index,
-                    voters: metadata.configuration.voters,
-                    store: data,
-                }));
+                return Ok(Some(Self { index, voters: metadata.configuration.voters, store: data }));
             }
         }
         Ok(None)

@@ -29,68 +29,37 @@ fn new_disk() -> FaultyDisk {
 }
 
 fn open_store(disk: FaultyDisk) -> Store {
-    let options = StoreOptions {
-        database: DATABASE.into(),
-        cache: CacheBudget::default(),
-    };
+    let options = StoreOptions { database: DATABASE.into(), cache: CacheBudget::default() };
     Store::open(Arc::new(disk), options).unwrap()
 }
 
 fn run(store: &mut Store, command: Command) {
     let index = store.applied().map_or(0, |at| at.index + 1);
-    let id = CommandId {
-        origin: 1,
-        session: 1,
-        seq: index,
-    };
-    let batch = encode_batch([&Proposal {
-        id,
-        low: index,
-        command,
-    }]);
-    store
-        .apply_batch(LogPosition { term: 1, index }, &batch, &mut ())
-        .unwrap();
+    let id = CommandId { origin: 1, session: 1, seq: index };
+    let batch = encode_batch([&Proposal { id, low: index, command }]);
+    store.apply_batch(LogPosition { term: 1, index }, &batch, &mut ()).unwrap();
 }
 
 fn put(key: impl Into<Bytes>, value: Vec<u8>, lease: i64) -> Put {
-    Put {
-        key: key.into(),
-        value: value.into(),
-        lease,
-        ..Put::default()
-    }
+    Put { key: key.into(), value: value.into(), lease, ..Put::default() }
 }
 
 fn random_command(random: &mut Random, revision: u64) -> Command {
     let (key, lease) = (vec![b'a' + random.below(8) as u8], random.below(5) as i64 - 2);
-    let put = put(
-        key.clone(),
-        vec![random.number() as u8; random.place(80).pow(2)],
-        lease,
-    );
+    let put = put(key.clone(), vec![random.number() as u8; random.place(80).pow(2)], lease);
     let delete = DeleteRange {
         range_end: vec![key[0] + random.below(3) as u8 + 1].into(),
         key: key.into(),
         prev_kv: false,
     };
     match random.below(16) {
-        0 | 1 if lease != 0 => Command::LeaseGrant {
-            id: lease,
-            ttl: 100 + lease,
-        },
-        2 => Command::LeaseRevoke {
-            id: lease,
-            expiry_term: None,
-        },
-        3 => Command::Compact {
-            revision: revision.saturating_sub(random.below(10)) as i64,
-        },
+        0 | 1 if lease != 0 => Command::LeaseGrant { id: lease, ttl: 100 + lease },
+        2 => Command::LeaseRevoke { id: lease, expiry_term: None },
+        3 => Command::Compact { revision: revision.saturating_sub(random.below(10)) as i64 },
         4 | 5 => Command::DeleteRange(delete),
-        6 | 7 => Command::Txn(Txn {
-            success: vec![TxnOp::DeleteRange(delete), TxnOp::Put(put)],
-            ..Txn::default()
-        }),
+        6 | 7 => {
+            Command::Txn(Txn { success: vec![TxnOp::DeleteRange(delete), TxnOp::Put(put)], ..Txn::default() })
+        }
         _ => Command::Put(put),
     }
 }
@@ -111,10 +80,7 @@ fn random_store(random: &mut Random) -> Store {
 }
 
 fn export(store: &Store) -> Vec<u8> {
-    let export = Export::pin(store.reader().tables())
-        .unwrap()
-        .measure(&mut |_| Ok(()))
-        .unwrap();
+    let export = Export::pin(store.reader().tables()).unwrap().measure(&mut |_| Ok(())).unwrap();
     let (bytes, mut file) = (export.bytes(), Vec::new());
     export.write(&mut file).unwrap();
     assert_eq!(file.len() as u64, bytes + DIGEST_BYTES);
@@ -146,13 +112,7 @@ fn restore_with(
         rewrite,
     };
     let disk = new_disk();
-    let imported = import(
-        &open(file)?,
-        Arc::new(disk.clone()),
-        Path::new(DATABASE),
-        start,
-        &mut |_| (),
-    )?;
+    let imported = import(&open(file)?, Arc::new(disk.clone()), Path::new(DATABASE), start, &mut |_| ())?;
     disk.sync_directory(Path::new("/d")).unwrap();
     let store = open_store(disk.crash(0));
     assert!(store.opening().from_index_file, "{:?}", store.opening());
@@ -170,23 +130,14 @@ fn keys_at(store: &Store, revision: u64) -> Vec<Bytes> {
     };
     let view = store.reader().view();
     let kvs = view.range(&all).unwrap().kvs;
-    let counted = view
-        .range(&Range {
-            count_only: true,
-            ..all
-        })
-        .unwrap();
+    let counted = view.range(&Range { count_only: true, ..all }).unwrap();
     assert_eq!(counted.count, kvs.len() as u64);
     kvs
 }
 
 fn assert_same(one: &Store, other: &Store, seed: u64) {
     let (a, b) = (one.reader(), other.reader());
-    assert_eq!(
-        (a.revision(), a.leases(), a.alarms()),
-        (b.revision(), b.leases(), b.alarms()),
-        "seed {seed}"
-    );
+    assert_eq!((a.revision(), a.leases(), a.alarms()), (b.revision(), b.leases(), b.alarms()), "seed {seed}");
     let oldest = a.compacted().unwrap_or(0).max(1);
     for revision in oldest..=a.revision() {
         assert_eq!(keys_at(one, revision), keys_at(other, revision), "seed {seed}");
@@ -273,17 +224,9 @@ fn a_seed_is_the_same_from_a_store_and_from_its_snapshot() {
     for seed in 0..10 {
         let store = random_store(&mut Random::new(seed));
         let (mut direct, mut copied) = (Vec::new(), Vec::new());
-        let pinned = Export::pin(store.reader().tables())
-            .unwrap()
-            .for_seed(members.clone());
-        pinned
-            .measure(&mut |_| Ok(()))
-            .unwrap()
-            .write(&mut direct)
-            .unwrap();
-        members
-            .write_database(&open(&export(&store)).unwrap(), &mut copied)
-            .unwrap();
+        let pinned = Export::pin(store.reader().tables()).unwrap().for_seed(members.clone());
+        pinned.measure(&mut |_| Ok(())).unwrap().write(&mut direct).unwrap();
+        members.write_database(&open(&export(&store)).unwrap(), &mut copied).unwrap();
         assert!(direct == copied, "seed {seed}");
         let header = open(&direct).unwrap().header().clone();
         assert_eq!((header.consistent_index, header.members.len()), (2, 2));
@@ -297,31 +240,14 @@ fn a_rollback_has_the_keys_of_its_revision_and_no_history() {
     for seed in 0..30 {
         let mut random = Random::new(seed);
         let source = random_store(&mut random);
-        let (oldest, newest) = (
-            source.reader().compacted().unwrap_or(0).max(1),
-            source.reader().revision(),
-        );
-        let rollback = |revision| {
-            restore(
-                &export(&source),
-                Some(Rewrite {
-                    bump: 1000,
-                    to_revision: Some(revision),
-                }),
-            )
-        };
+        let (oldest, newest) = (source.reader().compacted().unwrap_or(0).max(1), source.reader().revision());
+        let rollback =
+            |revision| restore(&export(&source), Some(Rewrite { bump: 1000, to_revision: Some(revision) }));
         let revision = oldest + random.below(newest - oldest + 1);
         let (mut restored, imported) = rollback(revision).unwrap();
         assert_eq!(keys_at(&restored, 0), keys_at(&source, revision), "seed {seed}");
-        assert_eq!(
-            (imported.revision, restored.reader().compacted()),
-            (newest + 1000, Some(newest + 1000))
-        );
-        assert_eq!(
-            (imported.missing_leases, settle(&restored)),
-            (0, imported.keys),
-            "seed {seed}"
-        );
+        assert_eq!((imported.revision, restored.reader().compacted()), (newest + 1000, Some(newest + 1000)));
+        assert_eq!((imported.missing_leases, settle(&restored)), (0, imported.keys), "seed {seed}");
         assert!(rollback(oldest - 1).is_err() && rollback(newest + 1).is_err());
 
         // The bump row survives a write and another round trip.
@@ -338,76 +264,28 @@ fn a_rollback_brings_a_revoked_lease_back_for_a_short_time() {
     let mut source = open_store(new_disk());
     run(&mut source, Command::LeaseGrant { id: 5, ttl: 9000 });
     run(&mut source, Command::Put(put("k", vec![1], 5)));
-    run(
-        &mut source,
-        Command::LeaseRevoke {
-            id: 5,
-            expiry_term: None,
-        },
-    );
+    run(&mut source, Command::LeaseRevoke { id: 5, expiry_term: None });
     let (action, alarm) = (AlarmAction::Activate, AlarmKind::NoSpace);
-    run(
-        &mut source,
-        Command::Alarm {
-            action,
-            member: 300,
-            alarm,
-        },
-    );
+    run(&mut source, Command::Alarm { action, member: 300, alarm });
     settle(&source);
-    let (restored, imported) = restore(
-        &export(&source),
-        Some(Rewrite {
-            bump: 1,
-            to_revision: Some(2),
-        }),
-    )
-    .unwrap();
+    let (restored, imported) =
+        restore(&export(&source), Some(Rewrite { bump: 1, to_revision: Some(2) })).unwrap();
     assert_eq!(restored.reader().leases(), [(5, ROLLED_BACK_LEASE_TTL_SECONDS)]);
-    assert_eq!(
-        (imported.rolled_back_leases, restored.reader().alarms()),
-        (1, vec![(300, alarm)])
-    );
+    assert_eq!((imported.rolled_back_leases, restored.reader().alarms()), (1, vec![(300, alarm)]));
 }
 
 #[test]
 fn a_bump_row_prevents_a_downgrade() {
     let file = export(&open_store(new_disk()));
-    for (rewrite, level) in [
-        (None, FeatureLevel::One),
-        (
-            Some(Rewrite {
-                bump: 5,
-                to_revision: None,
-            }),
-            FeatureLevel::Two,
-        ),
-    ] {
+    for (rewrite, level) in
+        [(None, FeatureLevel::One), (Some(Rewrite { bump: 5, to_revision: None }), FeatureLevel::Two)]
+    {
         let (mut store, _) = restore(&file, rewrite).unwrap();
-        run(
-            &mut store,
-            Command::ClusterVersion {
-                version: "3.6.0".into(),
-            },
-        );
-        run(
-            &mut store,
-            Command::SetFeatureLevel {
-                level: FeatureLevel::One,
-            },
-        );
+        run(&mut store, Command::ClusterVersion { version: "3.6.0".into() });
+        run(&mut store, Command::SetFeatureLevel { level: FeatureLevel::One });
         assert_eq!(store.reader().feature_level(), level);
     }
-    assert!(
-        restore(
-            &file,
-            Some(Rewrite {
-                bump: u64::MAX,
-                to_revision: None
-            })
-        )
-        .is_err()
-    );
+    assert!(restore(&file, Some(Rewrite { bump: u64::MAX, to_revision: None })).is_err());
 }
 
 #[test]
@@ -426,19 +304,9 @@ fn members_that_restore_different_values_have_different_rolling_hashes() {
 fn the_rolling_hash_does_not_depend_on_who_bumped_or_on_dead_rows() {
     for seed in 0..10 {
         let file = export(&random_store(&mut Random::new(seed)));
-        let (bumped, _) = restore(
-            &file,
-            Some(Rewrite {
-                bump: 7,
-                to_revision: None,
-            }),
-        )
-        .unwrap();
+        let (bumped, _) = restore(&file, Some(Rewrite { bump: 7, to_revision: None })).unwrap();
         settle(&bumped);
-        assert_eq!(
-            restore(&export(&bumped), None).unwrap().0.rolling_hash(),
-            bumped.rolling_hash()
-        );
+        assert_eq!(restore(&export(&bumped), None).unwrap().0.rolling_hash(), bumped.rolling_hash());
     }
 }
 
@@ -448,32 +316,20 @@ type Pair = (Vec<u8>, Vec<u8>);
 fn file_of(buckets: &[(&[u8], Vec<Pair>)]) -> Vec<u8> {
     fn fill(mut writer: Writer<impl std::io::Write>, buckets: &[(&[u8], Vec<Pair>)]) -> crate::bbolt::Layout {
         for (name, pairs) in buckets {
-            pairs
-                .iter()
-                .for_each(|(key, value)| writer.put(key, value).unwrap());
+            pairs.iter().for_each(|(key, value)| writer.put(key, value).unwrap());
             writer.end_bucket(name).unwrap();
         }
         writer.finish().unwrap()
     }
     let mut file = Vec::new();
-    fill(
-        Writer::new(&mut file, fill(Writer::measure(), buckets)).unwrap(),
-        buckets,
-    );
+    fill(Writer::new(&mut file, fill(Writer::measure(), buckets)).unwrap(), buckets);
     file
 }
 
 fn row(main: i64, sub: u32, create_revision: i64, version: i64, lease: i64) -> Pair {
     let mut key = Vec::new();
     schema::encode_revision(Revision::new(main as u64, sub), false, &mut key);
-    let kv = KeyValue {
-        key: b"k",
-        create_revision,
-        mod_revision: main,
-        version,
-        value: b"v",
-        lease,
-    };
+    let kv = KeyValue { key: b"k", create_revision, mod_revision: main, version, value: b"v", lease };
     (key, kv.to_bytes().to_vec())
 }
 
@@ -484,28 +340,14 @@ fn with_rows(rows: Vec<Pair>) -> Vec<u8> {
 #[test]
 fn a_key_whose_lease_is_missing_never_expires() {
     let (store, imported) = restore(&with_rows(vec![row(2, 0, 2, 1, 8)]), None).unwrap();
-    assert_eq!(
-        (imported.missing_leases, store.reader().leases()),
-        (1, vec![(8, LEASE_TTL_SECONDS_MAX)])
-    );
+    assert_eq!((imported.missing_leases, store.reader().leases()), (1, vec![(8, LEASE_TTL_SECONDS_MAX)]));
 }
 
 #[test]
 fn the_checkpoint_of_a_lease_is_imported_and_not_exported() {
-    let lease = schema::Lease {
-        id: 8,
-        ttl: 60,
-        remaining_ttl: 20,
-    };
-    let leases = vec![(
-        8_i64.to_be_bytes().to_vec(),
-        prost::Message::encode_to_vec(&lease),
-    )];
-    let file = file_of(&[
-        (schema::KEY, Vec::new()),
-        (schema::LEASE, leases),
-        (schema::META, Vec::new()),
-    ]);
+    let lease = schema::Lease { id: 8, ttl: 60, remaining_ttl: 20 };
+    let leases = vec![(8_i64.to_be_bytes().to_vec(), prost::Message::encode_to_vec(&lease))];
+    let file = file_of(&[(schema::KEY, Vec::new()), (schema::LEASE, leases), (schema::META, Vec::new())]);
     let (store, _) = restore_with(import_snapshot, &file, None).unwrap();
     assert_eq!(store.reader().lease_checkpoints(), [(8, 20)]);
     let (again, _) = restore_with(import_snapshot, &export(&store), None).unwrap();
@@ -517,44 +359,21 @@ fn the_checkpoint_of_a_lease_is_imported_and_not_exported() {
 fn invalid_content_is_named() {
     let first = || row(2, 0, 2, 1, 0);
     let pair = |key: &[u8], value: &[u8]| vec![(key.to_vec(), value.to_vec())];
-    let before_key = |name, pairs| {
-        file_of(&[
-            (name, pairs),
-            (schema::KEY, Vec::new()),
-            (schema::META, Vec::new()),
-        ])
-    };
+    let before_key =
+        |name, pairs| file_of(&[(name, pairs), (schema::KEY, Vec::new()), (schema::META, Vec::new())]);
     let with_meta = |pairs| file_of(&[(schema::KEY, Vec::new()), (schema::META, pairs)]);
     for (file, expected) in [
-        (
-            with_rows(vec![first(), row(4, 0, 2, 2, 0)]),
-            "row 4.0 follows a gap",
-        ),
-        (
-            with_rows(vec![first(), row(2, u32::MAX, 2, 2, 0)]),
-            "follows a gap",
-        ),
+        (with_rows(vec![first(), row(4, 0, 2, 2, 0)]), "row 4.0 follows a gap"),
+        (with_rows(vec![first(), row(2, u32::MAX, 2, 2, 0)]), "follows a gap"),
         (with_rows(vec![first(), row(3, 0, 2, 3, 0)]), "does not continue"),
         (with_rows(vec![row(2, 0, 3, 1, 0)]), "not a valid key-value pair"),
         (with_rows(vec![(first().0, Vec::new())]), "is empty"),
         (with_rows(pair(b"short", b"")), "invalid revision"),
         (with_meta(pair(schema::VERSION, b"3.8.0")), "3.8.0 is newer"),
-        (
-            with_meta(pair(schema::TERM, b"1")),
-            "meta bucket has an invalid record",
-        ),
-        (
-            before_key(schema::AUTH_USERS, pair(b"root", b"")),
-            "authUsers bucket has an invalid record",
-        ),
-        (
-            before_key(schema::AUTH_ROLES, pair(b"root", b"")),
-            "authRoles bucket has an invalid record",
-        ),
-        (
-            before_key(schema::AUTH, pair(schema::AUTH_ENABLED, &[1])),
-            "without a root user",
-        ),
+        (with_meta(pair(schema::TERM, b"1")), "meta bucket has an invalid record"),
+        (before_key(schema::AUTH_USERS, pair(b"root", b"")), "authUsers bucket has an invalid record"),
+        (before_key(schema::AUTH_ROLES, pair(b"root", b"")), "authRoles bucket has an invalid record"),
+        (before_key(schema::AUTH, pair(schema::AUTH_ENABLED, &[1])), "without a root user"),
         (file_of(&[(b"other", Vec::new())]), "not etcd's"),
     ] {
         let error = restore(&file, None).err().expect(expected).to_string();

@@ -7,274 +7,91 @@
 
 /// Every coverage point, sorted by name, with a description of its path.
 pub const MARKS: &[(&str, &str)] = &[
-    (
-        "apply_second_copy_dropped",
-        "apply dropped a duplicate of an applied command",
-    ),
-    (
-        "apply_waited_for_database",
-        "apply waited for a checkpoint, because too many rows were in memory",
-    ),
-    (
-        "campaign_on_evidence",
-        "a member campaigned because the leader's connection broke",
-    ),
-    (
-        "campaign_on_silence",
-        "a member campaigned after its election timeout",
-    ),
-    (
-        "checkpoint_of_replaced_state",
-        "a snapshot replaced the state while a checkpoint was in progress",
-    ),
-    (
-        "commands_sent_again",
-        "commands without an outcome were sent again",
-    ),
-    (
-        "compaction_began_again",
-        "startup resumed an unfinished compaction",
-    ),
-    (
-        "compaction_in_bites",
-        "a compaction needed more than one transaction",
-    ),
-    (
-        "compaction_looked_at_rows",
-        "a compaction read rows from before a restart to find what to delete",
-    ),
+    ("apply_second_copy_dropped", "apply dropped a duplicate of an applied command"),
+    ("apply_waited_for_database", "apply waited for a checkpoint, because too many rows were in memory"),
+    ("campaign_on_evidence", "a member campaigned because the leader's connection broke"),
+    ("campaign_on_silence", "a member campaigned after its election timeout"),
+    ("checkpoint_of_replaced_state", "a snapshot replaced the state while a checkpoint was in progress"),
+    ("commands_sent_again", "commands without an outcome were sent again"),
+    ("compaction_began_again", "startup resumed an unfinished compaction"),
+    ("compaction_in_bites", "a compaction needed more than one transaction"),
+    ("compaction_looked_at_rows", "a compaction read rows from before a restart to find what to delete"),
     ("compaction_looked_without_commit", "a compaction step only read"),
-    (
-        "compaction_of_tombstone_at_target",
-        "a compaction kept a tombstone at the compact revision",
-    ),
-    (
-        "compaction_waited_for_read",
-        "a compaction deleted nothing for a while because a long read needed it",
-    ),
+    ("compaction_of_tombstone_at_target", "a compaction kept a tombstone at the compact revision"),
+    ("compaction_waited_for_read", "a compaction deleted nothing for a while because a long read needed it"),
     ("damage_refused", "corruption on the disk was detected"),
-    (
-        "database_rewritten",
-        "a copy in the member's encoding replaced the database",
-    ),
+    ("database_rewritten", "a copy in the member's encoding replaced the database"),
     (
         "delayed_report_refused",
         "a peer's report arrived after a newer one, and was refused without logging a loss",
     ),
-    (
-        "follower_position_hinted",
-        "a follower refused a new leader's first append, and named its own log",
-    ),
-    (
-        "free_space_given_back",
-        "free blocks of the database were punched out as holes",
-    ),
-    (
-        "heartbeat_met_higher_vote",
-        "a leader learned of a later term from a heartbeat",
-    ),
-    (
-        "index_file_bitten_without_commit",
-        "an index file step did not commit",
-    ),
-    (
-        "index_file_given_up",
-        "writing the index file failed, and the member continued without it",
-    ),
-    (
-        "index_file_refused",
-        "startup rejected the index file and read all rows",
-    ),
+    ("follower_position_hinted", "a follower refused a new leader's first append, and named its own log"),
+    ("free_space_given_back", "free blocks of the database were punched out as holes"),
+    ("heartbeat_met_higher_vote", "a leader learned of a later term from a heartbeat"),
+    ("index_file_bitten_without_commit", "an index file step did not commit"),
+    ("index_file_given_up", "writing the index file failed, and the member continued without it"),
+    ("index_file_refused", "startup rejected the index file and read all rows"),
     ("index_file_taken", "startup loaded the index from the index file"),
     ("index_file_written", "an index file was written"),
-    (
-        "joining_voter_promoted",
-        "a member that was added as a voter caught up and was promoted",
-    ),
-    (
-        "leader_counts_leases_afresh",
-        "a new leader restarted the expiry timers of existing leases",
-    ),
-    (
-        "leader_lost_quorum",
-        "a leader stepped down because no quorum accepted its heartbeats",
-    ),
-    (
-        "lease_ended_with_keys",
-        "a lease expired, and its keys were deleted",
-    ),
-    (
-        "lease_expiry_of_former_term",
-        "an expiry that a former leader proposed was rejected",
-    ),
-    (
-        "lease_expiry_undecided",
-        "an expiry was refused or has an unknown outcome, and will be proposed again",
-    ),
-    (
-        "lease_renewal_too_late",
-        "a keepalive arrived while the lease's expiry was in flight",
-    ),
+    ("joining_voter_promoted", "a member that was added as a voter caught up and was promoted"),
+    ("leader_counts_leases_afresh", "a new leader restarted the expiry timers of existing leases"),
+    ("leader_lost_quorum", "a leader stepped down because no quorum accepted its heartbeats"),
+    ("lease_ended_with_keys", "a lease expired, and its keys were deleted"),
+    ("lease_expiry_of_former_term", "an expiry that a former leader proposed was rejected"),
+    ("lease_expiry_undecided", "an expiry was refused or has an unknown outcome, and will be proposed again"),
+    ("lease_renewal_too_late", "a keepalive arrived while the lease's expiry was in flight"),
     ("log_purged", "the log was purged after a durable checkpoint"),
-    (
-        "lost_state_detected",
-        "a peer showed that this member's data directory was wiped or reverted",
-    ),
-    (
-        "member_change_repeated",
-        "a leader found a membership change already made",
-    ),
-    (
-        "member_differs",
-        "another member holds another state at the same position",
-    ),
-    (
-        "membership_truncated",
-        "a membership entry was truncated before it was committed",
-    ),
-    (
-        "new_cluster_forced",
-        "a member removed all others from its log at startup",
-    ),
+    ("lost_state_detected", "a peer showed that this member's data directory was wiped or reverted"),
+    ("member_change_repeated", "a leader found a membership change already made"),
+    ("member_differs", "another member holds another state at the same position"),
+    ("membership_truncated", "a membership entry was truncated before it was committed"),
+    ("new_cluster_forced", "a member removed all others from its log at startup"),
     ("nospace_refused_at_apply", "an alarm made apply refuse a write"),
-    (
-        "outcome_unknown",
-        "a client was told that the outcome of its command is unknown",
-    ),
+    ("outcome_unknown", "a client was told that the outcome of its command is unknown"),
     ("peer_accused", "a member logged that a peer has lost data"),
-    (
-        "peer_refused",
-        "a peer with the wrong cluster, member id or version was refused",
-    ),
-    (
-        "read_confirmed_by_votes",
-        "followers' votes confirmed that the leader led when reads arrived",
-    ),
-    (
-        "read_confirmed_by_word",
-        "a follower's vote alone confirmed its reads",
-    ),
-    (
-        "read_of_compacted",
-        "a read below the compacted revision was refused",
-    ),
+    ("peer_refused", "a peer with the wrong cluster, member id or version was refused"),
+    ("read_confirmed_by_votes", "followers' votes confirmed that the leader led when reads arrived"),
+    ("read_confirmed_by_word", "a follower's vote alone confirmed its reads"),
+    ("read_of_compacted", "a read below the compacted revision was refused"),
     ("read_of_future", "a read above the current revision was refused"),
     ("read_of_the_past", "a read below the current revision was served"),
     ("read_round_late", "a read barrier took more than half a second"),
-    (
-        "read_round_not_confirmed",
-        "a leader could not confirm that it leads",
-    ),
-    (
-        "read_round_refused",
-        "a member that is not the leader refused a read round",
-    ),
+    ("read_round_not_confirmed", "a leader could not confirm that it leads"),
+    ("read_round_refused", "a member that is not the leader refused a read round"),
     ("read_waited_for_apply", "a confirmed read had to wait for apply"),
-    (
-        "removed_leader_handed_over",
-        "a leader transferred its leadership in order to be removed",
-    ),
-    (
-        "removed_member_refused",
-        "a removed member was told of its removal",
-    ),
-    (
-        "replication_from_file",
-        "a follower was so far behind that its entries came from the log file",
-    ),
+    ("removed_leader_handed_over", "a leader transferred its leadership in order to be removed"),
+    ("removed_member_refused", "a removed member was told of its removal"),
+    ("replication_from_file", "a follower was so far behind that its entries came from the log file"),
     ("response_streamed", "a unary response was read while it was sent"),
-    (
-        "response_waited_for_memory",
-        "a response had to wait for the budget",
-    ),
-    (
-        "rows_checked_after_start",
-        "all rows were read after a start from the index file",
-    ),
-    (
-        "silent_connection_recovered",
-        "a silent peer connection worked again before it was replaced",
-    ),
-    (
-        "silent_connection_replaced",
-        "a silent peer connection was replaced",
-    ),
-    (
-        "snapshot_installed",
-        "a received database replaced this member's state",
-    ),
-    (
-        "snapshot_leftover_removed",
-        "startup removed a snapshot file that was never installed",
-    ),
-    (
-        "snapshot_refused",
-        "a received snapshot was invalid, or its transfer failed",
-    ),
-    (
-        "snapshot_sent",
-        "a follower was so far behind that it was sent the database",
-    ),
-    (
-        "start_replays_entries",
-        "startup replayed committed entries above its checkpoint",
-    ),
-    (
-        "transfer_failed",
-        "a leader stepped down because no election followed its transfer",
-    ),
+    ("response_waited_for_memory", "a response had to wait for the budget"),
+    ("rows_checked_after_start", "all rows were read after a start from the index file"),
+    ("silent_connection_recovered", "a silent peer connection worked again before it was replaced"),
+    ("silent_connection_replaced", "a silent peer connection was replaced"),
+    ("snapshot_installed", "a received database replaced this member's state"),
+    ("snapshot_leftover_removed", "startup removed a snapshot file that was never installed"),
+    ("snapshot_refused", "a received snapshot was invalid, or its transfer failed"),
+    ("snapshot_sent", "a follower was so far behind that it was sent the database"),
+    ("start_replays_entries", "startup replayed committed entries above its checkpoint"),
+    ("transfer_failed", "a leader stepped down because no election followed its transfer"),
     ("txn_of_nested_branches", "a transaction within a transaction ran"),
-    (
-        "wal_closed_segment_read",
-        "startup read a log of several segments",
-    ),
-    (
-        "wal_disk_full",
-        "a spare segment could not be preallocated on a full disk",
-    ),
-    (
-        "wal_group_split",
-        "a group of records was so large that it was synced in parts",
-    ),
-    (
-        "wal_purge_beyond_end",
-        "the whole log was purged, as after a snapshot",
-    ),
-    (
-        "wal_segment_larger_than_usual",
-        "a record needed a segment of its own size",
-    ),
+    ("wal_closed_segment_read", "startup read a log of several segments"),
+    ("wal_disk_full", "a spare segment could not be preallocated on a full disk"),
+    ("wal_group_split", "a group of records was so large that it was synced in parts"),
+    ("wal_purge_beyond_end", "the whole log was purged, as after a snapshot"),
+    ("wal_segment_larger_than_usual", "a record needed a segment of its own size"),
     ("wal_segment_recycled", "an old segment became a spare"),
     ("wal_segment_removed", "an old segment was removed"),
     ("wal_segment_rolled", "a segment was full and the next one began"),
-    (
-        "wal_torn_tail_cut",
-        "startup cut off a torn write at the end of the log",
-    ),
+    ("wal_torn_tail_cut", "startup cut off a torn write at the end of the log"),
     ("wal_truncated", "entries of a former leader were truncated"),
-    (
-        "wal_truncation_overtook_flush",
-        "entries were truncated before they were written to the file",
-    ),
+    ("wal_truncation_overtook_flush", "entries were truncated before they were written to the file"),
     ("watch_compacted", "a watcher needed a compacted revision"),
-    (
-        "watch_fell_behind",
-        "a watcher's queue was full, and the watcher became unsynced",
-    ),
+    ("watch_fell_behind", "a watcher's queue was full, and the watcher became unsynced"),
     ("watch_fragmented", "a watch response was sent in parts"),
-    (
-        "watch_from_future",
-        "a watcher asked for a revision that does not exist yet",
-    ),
+    ("watch_from_future", "a watcher asked for a revision that does not exist yet"),
     ("watch_from_past", "a watcher asked for history"),
-    (
-        "watch_progress_withheld",
-        "a progress request was not answered because watchers were unsynced",
-    ),
-    (
-        "watch_ring_lost",
-        "the ring of new events overflowed, and all watchers became unsynced",
-    ),
+    ("watch_progress_withheld", "a progress request was not answered because watchers were unsynced"),
+    ("watch_ring_lost", "the ring of new events overflowed, and all watchers became unsynced"),
 ];
 
 /// Counts a hit of the named coverage point. Does nothing in builds without debug assertions.
@@ -382,10 +199,7 @@ mod counting {
 
     /// How often each mark was hit by this process, in the order of [`MARKS`].
     pub fn counts() -> impl Iterator<Item = (&'static str, u64)> {
-        MARKS
-            .iter()
-            .zip(&COUNTS)
-            .map(|((name, _), count)| (*name, count.load(Ordering::Relaxed)))
+        MARKS.iter().zip(&COUNTS).map(|((name, _), count)| (*name, count.load(Ordering::Relaxed)))
     }
 
     #[cfg(test)]

@@ -12,161 +12,56 @@
 
 /// Every point and where it is.
 pub const POINTS: &[(&str, &str)] = &[
-    (
-        "adoptAfterTakeCopy",
-        "a shadow's copy has been moved into the staged member directory",
-    ),
-    (
-        "applyBeforeOpenSnapshot",
-        "a received database is about to replace this one",
-    ),
-    (
-        "backendAfterCommit",
-        "a checkpoint has been committed, durably or not",
-    ),
-    (
-        "backendBeforeCommit",
-        "a checkpoint is about to be committed, durably or not",
-    ),
-    (
-        "beforeApplyOneConfChange",
-        "a change of the membership is about to be applied",
-    ),
-    (
-        "beforeApplyOneEntryNormal",
-        "an entry with commands is about to be applied",
-    ),
-    (
-        "beforeSendWatchResponse",
-        "a watcher's events are about to be queued for its stream",
-    ),
-    (
-        "compactAfterCommitBatch",
-        "some rows that a compaction forgets have been deleted",
-    ),
-    (
-        "compactAfterCommitScheduledCompact",
-        "a compaction has been scheduled in memory",
-    ),
-    (
-        "compactAfterSetFinishedCompact",
-        "a checkpoint that says a compaction is finished has been committed",
-    ),
-    (
-        "compactBeforeCommitBatch",
-        "some rows that a compaction forgets are about to be deleted",
-    ),
-    (
-        "compactBeforeCommitScheduledCompact",
-        "a compaction is about to be scheduled",
-    ),
+    ("adoptAfterTakeCopy", "a shadow's copy has been moved into the staged member directory"),
+    ("applyBeforeOpenSnapshot", "a received database is about to replace this one"),
+    ("backendAfterCommit", "a checkpoint has been committed, durably or not"),
+    ("backendBeforeCommit", "a checkpoint is about to be committed, durably or not"),
+    ("beforeApplyOneConfChange", "a change of the membership is about to be applied"),
+    ("beforeApplyOneEntryNormal", "an entry with commands is about to be applied"),
+    ("beforeSendWatchResponse", "a watcher's events are about to be queued for its stream"),
+    ("compactAfterCommitBatch", "some rows that a compaction forgets have been deleted"),
+    ("compactAfterCommitScheduledCompact", "a compaction has been scheduled in memory"),
+    ("compactAfterSetFinishedCompact", "a checkpoint that says a compaction is finished has been committed"),
+    ("compactBeforeCommitBatch", "some rows that a compaction forgets are about to be deleted"),
+    ("compactBeforeCommitScheduledCompact", "a compaction is about to be scheduled"),
     (
         "compactBeforeSetFinishedCompact",
         "a checkpoint that says a compaction is finished is about to be committed",
     ),
-    (
-        "defragAfterCopyStep",
-        "a rewrite has copied some rows into its temporary file",
-    ),
-    (
-        "defragAfterRename",
-        "a rewritten database has replaced the old one, and is not open yet",
-    ),
-    (
-        "defragBeforeRename",
-        "a rewritten database is durable under its temporary name",
-    ),
-    (
-        "exchangeAfterCommit",
-        "the new database has its final name, and the staging directories still exist",
-    ),
-    (
-        "exchangeAfterLink",
-        "the old database has a second name in the copy that is kept",
-    ),
-    (
-        "exchangeAfterMove",
-        "a file has been moved out of a member directory, or into it",
-    ),
+    ("defragAfterCopyStep", "a rewrite has copied some rows into its temporary file"),
+    ("defragAfterRename", "a rewritten database has replaced the old one, and is not open yet"),
+    ("defragBeforeRename", "a rewritten database is durable under its temporary name"),
+    ("exchangeAfterCommit", "the new database has its final name, and the staging directories still exist"),
+    ("exchangeAfterLink", "the old database has a second name in the copy that is kept"),
+    ("exchangeAfterMove", "a file has been moved out of a member directory, or into it"),
     (
         "exchangeAfterPhase",
         "the plan of an exchange of member directories has been saved with its next phase",
     ),
-    (
-        "exchangeAfterPlaceholder",
-        "the old database has been replaced by a file that no server opens",
-    ),
-    (
-        "exchangeBeforeCommit",
-        "all new files except the database are in the member directory",
-    ),
-    (
-        "exchangeBeforePlan",
-        "the new files are staged, and the member directory is unchanged",
-    ),
-    (
-        "importAfterBuild",
-        "an imported member directory is durable under its temporary name",
-    ),
-    (
-        "importAfterDatabase",
-        "an imported database is durable, and its WAL does not exist yet",
-    ),
-    (
-        "importAfterInstall",
-        "an imported member directory has its final name",
-    ),
-    (
-        "importAfterMoveSegment",
-        "a file has been moved within a separate WAL directory",
-    ),
-    (
-        "importAfterSetAside",
-        "etcd's member directory has been renamed, and Kelson's has not",
-    ),
+    ("exchangeAfterPlaceholder", "the old database has been replaced by a file that no server opens"),
+    ("exchangeBeforeCommit", "all new files except the database are in the member directory"),
+    ("exchangeBeforePlan", "the new files are staged, and the member directory is unchanged"),
+    ("importAfterBuild", "an imported member directory is durable under its temporary name"),
+    ("importAfterDatabase", "an imported database is durable, and its WAL does not exist yet"),
+    ("importAfterInstall", "an imported member directory has its final name"),
+    ("importAfterMoveSegment", "a file has been moved within a separate WAL directory"),
+    ("importAfterSetAside", "etcd's member directory has been renamed, and Kelson's has not"),
     ("raftAfterApplySnap", "a received database has replaced this one"),
-    (
-        "raftAfterSave",
-        "a group of log records is durable, and nobody has been told",
-    ),
-    (
-        "raftAfterSaveSnap",
-        "a received database is durable under its temporary name",
-    ),
-    (
-        "raftAfterWALRelease",
-        "entries have been forgotten and the log has been told",
-    ),
-    (
-        "raftBeforeApplySnap",
-        "a received database is about to be put in the place of this one",
-    ),
-    (
-        "raftBeforeFollowerSend",
-        "a follower has stored entries and is about to say so",
-    ),
+    ("raftAfterSave", "a group of log records is durable, and nobody has been told"),
+    ("raftAfterSaveSnap", "a received database is durable under its temporary name"),
+    ("raftAfterWALRelease", "entries have been forgotten and the log has been told"),
+    ("raftBeforeApplySnap", "a received database is about to be put in the place of this one"),
+    ("raftBeforeFollowerSend", "a follower has stored entries and is about to say so"),
     (
         "raftBeforeLeaderSend",
         "a leader is about to send entries, some of them perhaps before it has stored them itself",
     ),
     ("raftBeforeSave", "a group of log records is about to be written"),
-    (
-        "raftBeforeSaveSnap",
-        "the last part of a received database is about to be made durable",
-    ),
-    (
-        "walAfterRoll",
-        "a new log segment has its name and its beginning, and no records",
-    ),
+    ("raftBeforeSaveSnap", "the last part of a received database is about to be made durable"),
+    ("walAfterRoll", "a new log segment has its name and its beginning, and no records"),
     ("walAfterSync", "a log segment has been synced"),
-    (
-        "walBeforeRoll",
-        "a full log segment has been synced and the next one has not begun",
-    ),
-    (
-        "walBeforeSync",
-        "records have been written to a log segment and not synced",
-    ),
+    ("walBeforeRoll", "a full log segment has been synced and the next one has not begun"),
+    ("walBeforeSync", "records have been written to a log segment and not synced"),
 ];
 
 /// Does what a test has armed the point of this name to do, and nothing in builds without debug assertions.
@@ -280,11 +175,7 @@ mod armed {
     /// There is no such point, or the terms cannot be read.
     pub fn arm(name: &str, terms: &str) -> Result<(), Refused> {
         let name = known(name)?;
-        let armed = Armed {
-            text: terms.to_owned(),
-            terms: parse(terms).ok_or(Refused::Terms)?,
-            hits: 0,
-        };
+        let armed = Armed { text: terms.to_owned(), terms: parse(terms).ok_or(Refused::Terms)?, hits: 0 };
         ARMED.lock().insert(name, armed);
         ANY_ARMED.store(true, Ordering::Relaxed);
         Ok(())
@@ -333,10 +224,7 @@ mod armed {
     }
 
     /// What [`fail_point!`](crate::fail_point!) does when any point is armed.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a test has asked for this thread to sleep"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "a test has asked for this thread to sleep")]
     #[expect(clippy::print_stderr, reason = "a test has asked for this line")]
     pub fn hit(name: &str) {
         let action = ARMED.lock().get_mut(name).map_or(Action::Off, Armed::next);
@@ -408,9 +296,7 @@ mod armed {
 
     /// Milliseconds, or a number with a unit.
     fn parse_time(text: &str) -> Option<Duration> {
-        let digits = text
-            .find(|letter: char| !letter.is_ascii_digit())
-            .unwrap_or(text.len());
+        let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
         let number = text[..digits].parse().ok()?;
         match &text[digits..] {
             "" | "ms" => Some(Duration::from_millis(number)),
@@ -433,14 +319,7 @@ mod armed {
             };
             let taken: Vec<Action> = (0..6).map(|_| armed.next()).collect();
             let sleep = |millis| Action::Sleep(Duration::from_millis(millis));
-            let expected = [
-                Action::Off,
-                Action::Off,
-                sleep(50),
-                sleep(2000),
-                Action::Panic,
-                Action::Panic,
-            ];
+            let expected = [Action::Off, Action::Off, sleep(50), sleep(2000), Action::Panic, Action::Panic];
             assert_eq!(taken, expected);
             assert_eq!(armed.hits, 6);
         }

@@ -24,11 +24,7 @@ pub(super) struct Chunked<T> {
 impl<T: Copy> Chunked<T> {
     /// An empty list.
     pub(crate) fn new() -> Self {
-        Self {
-            chunks: VecDeque::new(),
-            dropped: 0,
-            len: 0,
-        }
+        Self { chunks: VecDeque::new(), dropped: 0, len: 0 }
     }
 
     /// The number of items ever pushed, including dropped ones. It is also the next item's number.
@@ -39,9 +35,7 @@ impl<T: Copy> Chunked<T> {
     /// The item with this number, for a change in place.
     pub(crate) fn item_mut(&mut self, number: u64) -> Option<&mut T> {
         let chunk = (number / CHUNK_ITEMS as u64).checked_sub(self.dropped)?;
-        self.chunks
-            .get_mut(chunk as usize)?
-            .get_mut((number % CHUNK_ITEMS as u64) as usize)
+        self.chunks.get_mut(chunk as usize)?.get_mut((number % CHUNK_ITEMS as u64) as usize)
     }
 
     /// Adds an item at the end.

@@ -103,8 +103,7 @@ impl History {
     /// Whether the record at `revision` is a deletion. The answer is exact only from
     /// [`History::deletions_from`] on.
     pub fn is_deletion(&self, revision: Revision) -> bool {
-        self.link(revision)
-            .is_some_and(|Link([high, ..])| high & DELETION != 0)
+        self.link(revision).is_some_and(|Link([high, ..])| high & DELETION != 0)
     }
 
     /// The oldest main revision for which [`History::is_deletion`] is exact.

@@ -81,21 +81,14 @@ impl LiveChanges {
     /// When `main` is before [`LiveChanges::newest`].
     pub fn push(&mut self, main: u64, key: &[u8], created: bool) {
         let newest = self.newest();
-        assert!(
-            main >= newest,
-            "change at main revision {main} after one at {newest}"
-        );
+        assert!(main >= newest, "change at main revision {main} after one at {newest}");
         let last = self.chunks.back();
         if last.is_none_or(|last| last.len() == CHANGES_PER_CHUNK) || self.buffer.capacity() < key.len() {
             self.buffer = BytesMut::with_capacity(KEYS_BUFFER_BYTES.max(key.len()));
             self.chunks.push_back(Arc::default());
         }
         self.buffer.extend_from_slice(key);
-        let change = Change {
-            main,
-            created,
-            key: self.buffer.split().freeze(),
-        };
+        let change = Change { main, created, key: self.buffer.split().freeze() };
         let last = self.chunks.back_mut().expect("there is one with room");
         Arc::make_mut(last).push(change);
         self.len += 1;
@@ -164,9 +157,7 @@ impl LiveChanges {
     /// result includes no change that was removed from the log.
     fn after(&self, main: u64) -> impl Iterator<Item = &[Change]> {
         let is_before = move |change: &Change| change.main <= main;
-        let first = self
-            .chunks
-            .partition_point(|chunk| chunk.last().is_some_and(is_before));
+        let first = self.chunks.partition_point(|chunk| chunk.last().is_some_and(is_before));
         let chunks = self.chunks.range(first..);
         // Only the first of these chunks can start with changes at or before `main`.
         chunks.map(move |chunk| &chunk[chunk.partition_point(is_before)..])

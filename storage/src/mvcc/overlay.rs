@@ -82,15 +82,8 @@ impl Overlay {
             return;
         }
         assert_eq!(revision.main + 1, next_main, "records out of order at {revision}");
-        let slot = self
-            .slots
-            .back_mut()
-            .expect("a revision with a first change has a slot");
-        assert_eq!(
-            revision.sub as usize,
-            slot.rows().len(),
-            "records out of order at {revision}"
-        );
+        let slot = self.slots.back_mut().expect("a revision with a first change has a slot");
+        assert_eq!(revision.sub as usize, slot.rows().len(), "records out of order at {revision}");
         match slot {
             Slot::Many(rows) => rows.push(row),
             Slot::One(first) => {
@@ -104,10 +97,7 @@ impl Overlay {
     /// The record of `revision`, if it is in memory.
     pub fn get(&self, revision: Revision) -> Option<&Arc<Row>> {
         let slot = revision.main.checked_sub(self.first_main)?;
-        self.slots
-            .get(usize::try_from(slot).ok()?)?
-            .rows()
-            .get(revision.sub as usize)
+        self.slots.get(usize::try_from(slot).ok()?)?.rows().get(revision.sub as usize)
     }
 
     /// Whether every record from main revision `main` on is in memory.
@@ -125,14 +115,12 @@ impl Overlay {
     pub fn from(&self, from: Revision) -> impl Iterator<Item = (Revision, &Arc<Row>)> {
         let first = from.main.max(self.first_main);
         let skipped = usize::try_from(first - self.first_main).unwrap_or(usize::MAX);
-        (first..)
-            .zip(self.slots.iter().skip(skipped))
-            .flat_map(move |(main, slot)| {
-                let first_sub = if main == from.main { from.sub } else { 0 };
-                (first_sub..)
-                    .zip(slot.rows().iter().skip(first_sub as usize))
-                    .map(move |(sub, row)| (Revision::new(main, sub), row))
-            })
+        (first..).zip(self.slots.iter().skip(skipped)).flat_map(move |(main, slot)| {
+            let first_sub = if main == from.main { from.sub } else { 0 };
+            (first_sub..)
+                .zip(slot.rows().iter().skip(first_sub as usize))
+                .map(move |(sub, row)| (Revision::new(main, sub), row))
+        })
     }
 
     /// Main revision up to which the database holds everything.
@@ -188,10 +176,7 @@ mod tests {
     use super::*;
 
     fn row(bytes: usize) -> Arc<Row> {
-        Arc::new(Row {
-            kv: Bytes::from(vec![0; bytes]),
-            ..Row::default()
-        })
+        Arc::new(Row { kv: Bytes::from(vec![0; bytes]), ..Row::default() })
     }
 
     #[test]
@@ -207,10 +192,7 @@ mod tests {
         for absent in [Revision::new(7, 0), Revision::new(8, 1), Revision::new(11, 0)] {
             assert_eq!(overlay.get(absent), None);
         }
-        let from: Vec<_> = overlay
-            .from(Revision::new(9, 1))
-            .map(|(revision, _)| revision)
-            .collect();
+        let from: Vec<_> = overlay.from(Revision::new(9, 1)).map(|(revision, _)| revision).collect();
         assert_eq!(from, revisions[2..]);
         assert_eq!(overlay.from(Revision::default()).count(), 5);
         assert_eq!(overlay.from(Revision::new(11, 0)).count(), 0);

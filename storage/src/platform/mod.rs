@@ -26,11 +26,7 @@ use self::macos::MacOs as Native;
 /// can run it.
 pub(crate) fn platform() -> &'static dyn Platform {
     static IS_PORTABLE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KELSON_PORTABLE").is_some());
-    if cfg!(debug_assertions) && *IS_PORTABLE {
-        &Portable
-    } else {
-        &Native
-    }
+    if cfg!(debug_assertions) && *IS_PORTABLE { &Portable } else { &Native }
 }
 
 /// Whether the calls that only Linux has are in use. Tests of their effects do not apply otherwise.

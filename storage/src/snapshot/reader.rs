@@ -142,10 +142,7 @@ impl ImageReader {
         }
         let (batch, remaining) = self.take_batch();
         crate::fail_point!("raftBeforeSaveSnap");
-        self.loader
-            .take()
-            .expect("taken only here")
-            .close_with(batch, remaining)?;
+        self.loader.take().expect("taken only here").close_with(batch, remaining)?;
         crate::fail_point!("raftAfterSaveSnap");
         self.finished = true;
         Ok((std::mem::take(&mut self.batch.meta), self.index.take()))
@@ -214,10 +211,7 @@ impl ImageReader {
                 self.index = self.collects_index.then(|| IndexCollector::new(&meta));
                 // Its feature level decides whether the rows are compressed.
                 self.batch.meta = meta;
-                self.state = Some(State {
-                    leases: counts.leases,
-                    rows: counts.rows,
-                });
+                self.state = Some(State { leases: counts.leases, rows: counts.rows });
                 Ok(Some(()))
             }
             Err(BadMeta::Damaged) => Ok(None),
@@ -231,8 +225,7 @@ impl ImageReader {
         }
         let mut fields = Fields(body);
         let (lease, remaining) = decode_ttls(fields.i64()?, fields)?;
-        self.remaining
-            .extend(remaining.map(|seconds| (lease.id, seconds)));
+        self.remaining.extend(remaining.map(|seconds| (lease.id, seconds)));
         self.batch.leases_put.push(lease);
         self.batch_bytes += body.len();
         self.leases += 1;
@@ -283,10 +276,7 @@ impl ImageReader {
 
     /// Returns what has been collected for the next write, and begins a new batch with the same state.
     fn take_batch(&mut self) -> (WriteBatch, LeaseCheckpoints) {
-        let next = WriteBatch {
-            meta: self.batch.meta.clone(),
-            ..WriteBatch::default()
-        };
+        let next = WriteBatch { meta: self.batch.meta.clone(), ..WriteBatch::default() };
         let batch = std::mem::replace(&mut self.batch, next);
         self.batch_bytes = 0;
         (batch, std::mem::take(&mut self.remaining))

@@ -148,10 +148,8 @@ fn an_image_shows_one_write_whatever_is_written_meanwhile() {
     let mut frames = Vec::new();
     while let Some(frame) = writer.next_frame().unwrap() {
         frames.push(frame);
-        let batch = WriteBatch {
-            deletes: vec![Revision::new(60 + frames.len() as u64, 0)],
-            ..WriteBatch::default()
-        };
+        let batch =
+            WriteBatch { deletes: vec![Revision::new(60 + frames.len() as u64, 0)], ..WriteBatch::default() };
         source.write(&batch, frames.len() % 2 == 0).unwrap();
     }
     assert!(frames == expected);
@@ -186,10 +184,7 @@ fn an_image_with_frames_of_another_is_refused() {
     let path = directory.path().join("target");
     let source = database(&directory.path().join("source"), &[300_000; 8]);
     let frames = image(&source);
-    let batch = WriteBatch {
-        meta: Meta { hash: 1, ..meta() },
-        ..WriteBatch::default()
-    };
+    let batch = WriteBatch { meta: Meta { hash: 1, ..meta() }, ..WriteBatch::default() };
     source.write(&batch, false).unwrap();
     let other = image(&source);
     assert_eq!(frames.len(), other.len());

@@ -161,7 +161,6 @@ impl ImageWriter {
     fn begin_record(&mut self, kind: u8, body_bytes: usize) {
         self.pending.reserve(RECORD_HEADER_BYTES + body_bytes);
         self.pending.put_u8(kind);
-        self.pending
-            .put_u32(u32::try_from(body_bytes).expect("the engine takes no value of 4 GiB"));
+        self.pending.put_u32(u32::try_from(body_bytes).expect("the engine takes no value of 4 GiB"));
     }
 }

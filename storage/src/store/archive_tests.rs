@@ -21,41 +21,26 @@ const START_MS: u64 = 1_000_000;
 
 fn begin(id: u64, replaces: u64) -> Command {
     let time_ms = START_MS;
-    Command::Timeline(TimelineChange::Begin {
-        id,
-        replaces,
-        time_ms,
-    })
+    Command::Timeline(TimelineChange::Begin { id, replaces, time_ms })
 }
 
 fn archiving() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.store.enable_feed();
     assert_eq!(fixture.run(begin(7, 0)), Err(Rejected::FeatureLevel));
-    fixture
-        .run(Command::SetFeatureLevel {
-            level: FeatureLevel::Three,
-        })
-        .unwrap();
+    fixture.run(Command::SetFeatureLevel { level: FeatureLevel::Three }).unwrap();
     fixture.run(begin(7, 0)).unwrap();
     fixture
 }
 
 fn run_at(fixture: &mut Fixture, time_ms: u64, command: Command) {
     let batch = [encode_stamp(time_ms), encode_batch([&fixture.propose(command)])].concat();
-    fixture
-        .store
-        .apply_batch(fixture.next(), &batch.into(), &mut ())
-        .unwrap();
+    fixture.store.apply_batch(fixture.next(), &batch.into(), &mut ()).unwrap();
 }
 
 fn seal_command(fixture: &Fixture) -> Command {
     let after = fixture.store.reader().timeline().unwrap().start.index;
-    Command::Timeline(TimelineChange::Seal {
-        timeline: 7,
-        after,
-        archived: 0,
-    })
+    Command::Timeline(TimelineChange::Seal { timeline: 7, after, archived: 0 })
 }
 
 /// Seals the open segment, and returns all that have ended.
@@ -65,9 +50,7 @@ fn seal(fixture: &mut Fixture) -> Vec<Segment> {
 }
 
 fn records(segment: &Segment) -> Vec<Record> {
-    Records::new(&segment.span, segment.chunks.concat().into())
-        .map(Result::unwrap)
-        .collect()
+    Records::new(&segment.span, segment.chunks.concat().into()).map(Result::unwrap).collect()
 }
 
 fn load(write: impl FnOnce(&mut dyn Write)) -> Merge {
@@ -75,13 +58,7 @@ fn load(write: impl FnOnce(&mut dyn Write)) -> Merge {
     write(&mut file);
     let snapshot = Database::open(&ReadOnlyDisk::with_file(name, file).unwrap(), name).unwrap();
     snapshot.verify_digest(&mut |_| ()).unwrap();
-    Merge::new(
-        &snapshot,
-        tempfile::tempfile().unwrap(),
-        Arc::new(|_, _| true),
-        &mut |_| (),
-    )
-    .unwrap()
+    Merge::new(&snapshot, tempfile::tempfile().unwrap(), Arc::new(|_, _| true), &mut |_| ()).unwrap()
 }
 
 fn base(fixture: &mut Fixture) -> Merge {
@@ -99,11 +76,8 @@ fn any_command(random: &mut Random, revision: u64) -> Command {
         lease: if random.chance(1, 2) { lease } else { 0 },
         ..Put::default()
     };
-    let delete = |random: &mut Random| DeleteRange {
-        key: key(random),
-        range_end: key(random),
-        prev_kv: false,
-    };
+    let delete =
+        |random: &mut Random| DeleteRange { key: key(random), range_end: key(random), prev_kv: false };
     let (user, member) = (format!("user{lease}"), random.below(2));
     match random.below(16) {
         0 => Command::DeleteRange(delete(random)),
@@ -111,29 +85,14 @@ fn any_command(random: &mut Random, revision: u64) -> Command {
             success: vec![TxnOp::DeleteRange(delete(random)), TxnOp::Put(put(random))],
             ..Txn::default()
         }),
-        2 | 3 if lease != 0 => Command::LeaseGrant {
-            id: lease,
-            ttl: 5 + revision as i64,
-        },
-        4 => Command::LeaseRevoke {
-            id: lease,
-            expiry_term: random.chance(1, 2).then_some(1),
-        },
-        5 => Command::Compact {
-            revision: revision as i64,
-        },
-        6 => Command::Auth(Box::new(AuthChange::UserAdd {
-            user,
-            hash: Some(Secret::new(b"hash")),
-        })),
+        2 | 3 if lease != 0 => Command::LeaseGrant { id: lease, ttl: 5 + revision as i64 },
+        4 => Command::LeaseRevoke { id: lease, expiry_term: random.chance(1, 2).then_some(1) },
+        5 => Command::Compact { revision: revision as i64 },
+        6 => Command::Auth(Box::new(AuthChange::UserAdd { user, hash: Some(Secret::new(b"hash")) })),
         7 => Command::Auth(Box::new(AuthChange::UserDelete { user })),
         8 if random.chance(1, 4) => Command::QuotaExceeded { member },
         8..12 => Command::Alarm {
-            action: if random.chance(1, 12) {
-                AlarmAction::Activate
-            } else {
-                AlarmAction::Deactivate
-            },
+            action: if random.chance(1, 12) { AlarmAction::Activate } else { AlarmAction::Deactivate },
             member,
             alarm: AlarmKind::NoSpace,
         },
@@ -191,11 +150,7 @@ fn a_small_step_back_is_hidden_and_a_large_one_ends_the_segment() {
         run_at(&mut fixture, time_ms, put("k", "v"));
     }
     let times = |segment: &Segment| {
-        Vec::from_iter(
-            records(segment)
-                .iter()
-                .map(|record| record.time_ms as i64 - START_MS as i64),
-        )
+        Vec::from_iter(records(segment).iter().map(|record| record.time_ms as i64 - START_MS as i64))
     };
     assert_eq!(
         Vec::from_iter(seal(&mut fixture).iter().map(times)),
@@ -218,27 +173,19 @@ fn a_restart_continues_only_at_a_boundary_and_stale_changes_have_no_effect() {
     for command in [stale, begin(8, 0), put("k", "v")] {
         fixture.run(command).unwrap();
     }
-    let [second] = &seal(&mut fixture)[..] else {
-        panic!("one segment")
-    };
+    let [second] = &seal(&mut fixture)[..] else { panic!("one segment") };
     assert_eq!((second.span.from, second.span.to.revision), (first.to, 2));
 
     fixture.run(put("k", "v")).unwrap();
     let mut fixture = reopen(fixture);
     let reader = fixture.store.reader();
-    assert_eq!(
-        [first.to, second.span.to].map(|end| reader.feed().has_passed(7, &end)),
-        [None, Some(true)]
-    );
+    assert_eq!([first.to, second.span.to].map(|end| reader.feed().has_passed(7, &end)), [None, Some(true)]);
     assert!(seal(&mut fixture).is_empty());
     assert_eq!(seal(&mut fixture).len(), 1);
 
     let version = "3.7.2".to_owned();
     fixture.run(Command::ClusterVersion { version }).unwrap();
-    assert_eq!(
-        (reader.timeline(), fixture.run(begin(8, 0))),
-        (None, Err(Rejected::FeatureLevel))
-    );
+    assert_eq!((reader.timeline(), fixture.run(begin(8, 0))), (None, Err(Rejected::FeatureLevel)));
 }
 
 #[test]
@@ -246,37 +193,18 @@ fn segments_end_by_size_and_a_feed_that_is_not_drained_is_bounded() {
     let mut fixture = archiving();
     let (key, value) = (Bytes::from("k"), Bytes::from(vec![0; 1 << 20]));
     for _ in 0..60 {
-        fixture
-            .run(Command::Put(Put {
-                key: key.clone(),
-                value: value.clone(),
-                ..Put::default()
-            }))
-            .unwrap();
+        fixture.run(Command::Put(Put { key: key.clone(), value: value.clone(), ..Put::default() })).unwrap();
     }
-    let sizes = fixture
-        .store
-        .reader()
-        .feed()
-        .take()
-        .into_iter()
-        .map(|segment| segment.bytes >> 20);
+    let sizes = fixture.store.reader().feed().take().into_iter().map(|segment| segment.bytes >> 20);
     assert_eq!(Vec::from_iter(sizes), [8; 4]);
 }
 
 #[test]
 fn no_record_has_the_token_key() {
     let mut fixture = archiving();
-    let (user, role, token_key) = (
-        ROOT.to_owned(),
-        ROOT.to_owned(),
-        Some(Secret::new(b"the token key")),
-    );
+    let (user, role, token_key) = (ROOT.to_owned(), ROOT.to_owned(), Some(Secret::new(b"the token key")));
     for change in [
-        AuthChange::UserAdd {
-            user: user.clone(),
-            hash: Some(Secret::new(b"a password hash")),
-        },
+        AuthChange::UserAdd { user: user.clone(), hash: Some(Secret::new(b"a password hash")) },
         AuthChange::UserGrantRole { user, role },
         AuthChange::Enable { token_key },
     ] {

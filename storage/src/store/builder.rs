@@ -132,11 +132,7 @@ impl Builder {
         self.checksums.push((revision, crc32fast::hash(&encoded)));
         self.hash.replace_key(kv.key, live.as_ref(), Some(&meta));
         self.batch_bytes += encoded.len();
-        let row = Row {
-            tombstone: !meta.live,
-            previous,
-            kv: encoded,
-        };
+        let row = Row { tombstone: !meta.live, previous, kv: encoded };
         self.batch.rows.push((revision, Arc::new(row)));
         if self.batch_bytes >= BATCH_BYTES_MAX || self.batch.rows.len() >= BATCH_ROWS_MAX {
             self.loader.append(std::mem::take(&mut self.batch.rows))?;
@@ -243,10 +239,7 @@ impl Builder {
             }
             ControlFlow::Continue(())
         });
-        self.checksums
-            .iter()
-            .filter(|(at, _)| Some(at.main) > self.compacted)
-            .for_each(fold);
+        self.checksums.iter().filter(|(at, _)| Some(at.main) > self.compacted).for_each(fold);
     }
 
     fn is_next(&self, revision: Revision) -> bool {

@@ -28,9 +28,7 @@ struct Inner {
 impl Inner {
     /// Returns the oldest of the `lasting` batches.
     fn oldest_lasting(&self) -> Option<&EventBatch> {
-        self.batches
-            .get(self.batches.len() - self.lasting)
-            .map(Arc::as_ref)
+        self.batches.get(self.batches.len() - self.lasting).map(Arc::as_ref)
     }
 }
 
@@ -62,11 +60,7 @@ impl EventRing {
     pub fn push(&self, batch: Arc<EventBatch>) {
         let mut inner = self.inner.lock();
         if let Some(last) = inner.batches.back() {
-            assert_eq!(
-                batch.revision,
-                last.revision + 1,
-                "events out of order in the ring"
-            );
+            assert_eq!(batch.revision, last.revision + 1, "events out of order in the ring");
         }
         inner.began_at.get_or_insert(batch.revision);
         let bytes = batch_bytes(&batch);
@@ -125,11 +119,7 @@ impl EventRing {
     pub fn read_from(&self, from: u64, present: u64) -> RingRead {
         let inner = self.inner.lock();
         let Some(first) = inner.batches.front().map(|batch| batch.revision) else {
-            return if from > present {
-                RingRead::Batches(Vec::new())
-            } else {
-                RingRead::Behind
-            };
+            return if from > present { RingRead::Batches(Vec::new()) } else { RingRead::Behind };
         };
         if from < first {
             return RingRead::Behind;
@@ -141,12 +131,7 @@ impl EventRing {
 
 fn batch_bytes(batch: &EventBatch) -> usize {
     const OVERHEAD_BYTES: usize = 64;
-    batch
-        .events
-        .iter()
-        .map(|event| event.kv.len() + OVERHEAD_BYTES)
-        .sum::<usize>()
-        + OVERHEAD_BYTES
+    batch.events.iter().map(|event| event.kv.len() + OVERHEAD_BYTES).sum::<usize>() + OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -154,10 +139,7 @@ mod tests {
     use super::*;
 
     fn batch(revision: u64) -> Arc<EventBatch> {
-        Arc::new(EventBatch {
-            revision,
-            events: Vec::new(),
-        })
+        Arc::new(EventBatch { revision, events: Vec::new() })
     }
 
     #[test]

@@ -32,32 +32,17 @@ impl Member {
     }
 
     fn open(disk: FaultyDisk) -> Self {
-        let options = StoreOptions {
-            database: DATABASE.into(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: DATABASE.into(), cache: CacheBudget::default() };
         let store = Store::open(Arc::new(disk.clone()), options).unwrap();
         let checkpointer = store.checkpointer();
-        Self {
-            disk,
-            store,
-            checkpointer,
-        }
+        Self { disk, store, checkpointer }
     }
 
     /// Applies `command` as the next log entry.
     fn apply(&mut self, command: Command) {
         let index = self.applied().map_or(0, |index| index + 1);
-        let id = CommandId {
-            origin: 1,
-            session: 1,
-            seq: index + 1,
-        };
-        let batch = encode_batch([&Proposal {
-            id,
-            low: id.seq,
-            command,
-        }]);
+        let id = CommandId { origin: 1, session: 1, seq: index + 1 };
+        let batch = encode_batch([&Proposal { id, low: id.seq, command }]);
         let at = LogPosition { term: 1, index };
         self.store.apply_batch(at, &batch, &mut ()).unwrap();
     }
@@ -68,11 +53,7 @@ impl Member {
 
     /// Runs a step of the checkpointer, and returns the log index that it reports as durable.
     fn step(&mut self, durable: bool) -> Option<u64> {
-        self.checkpointer
-            .step(durable)
-            .unwrap()
-            .durable
-            .map(|at| at.index)
+        self.checkpointer.step(durable).unwrap().durable.map(|at| at.index)
     }
 
     /// Compacts at `revision`, and returns the main revisions of the rows that remain.
@@ -89,11 +70,7 @@ impl Member {
     }
 
     fn get(&self, key: &'static str, revision: i64) -> Result<Option<String>, ReadError> {
-        let range = Range {
-            key: key.into(),
-            revision,
-            ..Range::default()
-        };
+        let range = Range { key: key.into(), revision, ..Range::default() };
         let record = self.store.reader().view().range(&range)?.kvs.pop();
         Ok(record.map(|kv| String::from_utf8_lossy(KeyValue::decode(&kv).unwrap().value).into_owned()))
     }
@@ -106,10 +83,7 @@ impl Member {
 }
 
 fn delete(key: &'static str) -> Command {
-    Command::DeleteRange(DeleteRange {
-        key: key.into(),
-        ..DeleteRange::default()
-    })
+    Command::DeleteRange(DeleteRange { key: key.into(), ..DeleteRange::default() })
 }
 
 #[test]
@@ -135,10 +109,7 @@ fn one_key_through_puts_a_delete_and_compactions() {
 
     assert_eq!(member.compact(3), [3, 4, 5]);
     assert_eq!(member.get("foo", 3).unwrap().as_deref(), Some("b"));
-    assert!(matches!(
-        member.get("foo", 2),
-        Err(ReadError::Rejected(Rejected::Compacted))
-    ));
+    assert!(matches!(member.get("foo", 2), Err(ReadError::Rejected(Rejected::Compacted))));
     assert_eq!(member.compact(4), [4, 5]);
     assert_eq!(member.compact(5), [5]);
 
@@ -192,14 +163,6 @@ fn a_restart_reads_only_the_rows_after_the_index_file() {
         let opening = restarted.store.opening();
         assert_eq!((opening.from_index_file, opening.rows), (from_index_file, rows));
         let entries = ["a", "b", "c", "d"].map(|key| restarted.entry(key).unwrap());
-        assert_eq!(
-            entries,
-            [
-                (5, 2, 2, true),
-                (6, 0, 0, false),
-                (4, 4, 1, true),
-                (7, 7, 1, true)
-            ]
-        );
+        assert_eq!(entries, [(5, 2, 2, true), (6, 0, 0, false), (4, 4, 1, true), (7, 7, 1, true)]);
     }
 }

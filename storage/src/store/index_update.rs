@@ -60,10 +60,7 @@ impl IndexUpdate {
         let mut index = Index::fork(&self.old);
         for (key, meta) in self.others.finish() {
             let is_superseded = meta.modified.main <= self.revision
-                && self
-                    .old
-                    .get(&key)
-                    .is_some_and(|old| old.modified > meta.modified && has_row(&old));
+                && self.old.get(&key).is_some_and(|old| old.modified > meta.modified && has_row(&old));
             if !is_superseded {
                 index.insert(&key, meta);
             }

@@ -30,14 +30,8 @@ struct Lease {
 impl Leases {
     /// Restores leases from a checkpoint's ids and TTLs, with no keys attached.
     pub fn restore(leases: impl IntoIterator<Item = (i64, i64)>) -> Self {
-        let by_id = leases
-            .into_iter()
-            .map(|(id, ttl)| (id, Lease::new(ttl)))
-            .collect();
-        Self {
-            by_id,
-            ..Self::default()
-        }
+        let by_id = leases.into_iter().map(|(id, ttl)| (id, Lease::new(ttl))).collect();
+        Self { by_id, ..Self::default() }
     }
 
     /// Adds the stored remaining TTLs to restored leases.
@@ -107,9 +101,7 @@ impl Leases {
 
     /// Attached keys in order; none if there is no such lease.
     pub fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        self.by_id
-            .contains_key(&id)
-            .then(|| self.attached(id).map(Bytes::copy_from_slice).collect())
+        self.by_id.contains_key(&id).then(|| self.attached(id).map(Bytes::copy_from_slice).collect())
     }
 
     /// Number of leases.
@@ -131,20 +123,14 @@ impl Leases {
         }
         if from != 0 {
             let lease = self.by_id.get_mut(&from).expect("an attached key's lease exists");
-            assert!(
-                lease.keys.remove(key),
-                "a key was not attached to its lease {from}"
-            );
+            assert!(lease.keys.remove(key), "a key was not attached to its lease {from}");
         }
         if to == 0 {
             return true;
         }
         // A copy: a slice of a log entry or a record would keep all of its buffer in memory.
         let key = Box::from(key);
-        self.by_id
-            .get_mut(&to)
-            .map(|lease| lease.keys.insert(key))
-            .is_some()
+        self.by_id.get_mut(&to).map(|lease| lease.keys.insert(key)).is_some()
     }
 
     /// Returns the leases granted, revoked or checkpointed since the last call: each id with its TTL, or
@@ -157,10 +143,7 @@ impl Leases {
 
 impl Lease {
     fn new(ttl: i64) -> Self {
-        Self {
-            ttl,
-            keys: BTreeSet::new(),
-        }
+        Self { ttl, keys: BTreeSet::new() }
     }
 }
 
@@ -172,16 +155,10 @@ mod tests {
     fn ttl_is_checked_before_the_id() {
         let mut leases = Leases::default();
         assert_eq!(leases.grant(7, LEASE_TTL_SECONDS_MAX), Ok(()));
-        assert_eq!(
-            leases.grant(7, LEASE_TTL_SECONDS_MAX + 1),
-            Err(Rejected::LeaseTtlTooLarge)
-        );
+        assert_eq!(leases.grant(7, LEASE_TTL_SECONDS_MAX + 1), Err(Rejected::LeaseTtlTooLarge));
         assert_eq!(leases.grant(7, 5), Err(Rejected::LeaseExists));
         assert_eq!(leases.grant(i64::MIN, -5), Ok(()));
-        assert_eq!(
-            leases.iter().collect::<Vec<_>>(),
-            [(i64::MIN, -5), (7, LEASE_TTL_SECONDS_MAX)]
-        );
+        assert_eq!(leases.iter().collect::<Vec<_>>(), [(i64::MIN, -5), (7, LEASE_TTL_SECONDS_MAX)]);
     }
 
     #[test]

@@ -58,11 +58,7 @@ mod tests {
     use crate::store::tests::Fixture;
 
     fn put(fixture: &mut Fixture, key: String, value_bytes: usize) {
-        let put = Put {
-            key: key.into(),
-            value: vec![1; value_bytes].into(),
-            ..Put::default()
-        };
+        let put = Put { key: key.into(), value: vec![1; value_bytes].into(), ..Put::default() };
         fixture.run(Command::Put(put)).unwrap();
     }
 
@@ -95,10 +91,7 @@ mod tests {
                 bounds.contains(&in_use),
                 "{in_use} in {bounds:?}, for {writes_per_key} writes of {value_bytes}"
             );
-            assert!(
-                bounds.end() - bounds.start() <= 20 * 12 + in_use / 100,
-                "{bounds:?}"
-            );
+            assert!(bounds.end() - bounds.start() <= 20 * 12 + in_use / 100, "{bounds:?}");
         }
     }
 }

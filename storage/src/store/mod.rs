@@ -237,12 +237,9 @@ struct Shared {
 impl Shared {
     /// Updates the lock-free copies of the flags in `state`.
     fn copy_switches(&self, state: &state::State) {
-        self.is_auth_enabled
-            .store(state.auth.is_enabled(), Ordering::Release);
-        self.allows_archive
-            .store(state.allows_archive(), Ordering::Release);
-        self.has_timeline
-            .store(state.timeline.is_some(), Ordering::Release);
+        self.is_auth_enabled.store(state.auth.is_enabled(), Ordering::Release);
+        self.allows_archive.store(state.allows_archive(), Ordering::Release);
+        self.has_timeline.store(state.timeline.is_some(), Ordering::Release);
     }
 }
 
@@ -268,19 +265,11 @@ impl Store {
         // An index file is stale if it is not encrypted with the currently active key. If the file cannot be
         // read while encryption is on, it is assumed to be stale.
         let is_stale = match &index_file {
-            Ok(reader) => reader
-                .as_ref()
-                .is_some_and(|reader| reader.key() != keys.active_id()),
+            Ok(reader) => reader.as_ref().is_some_and(|reader| reader.key() != keys.active_id()),
             Err(_) => keys.active_id().is_some(),
         };
-        let (mut state, opening) = recovery::recover(
-            Arc::new(tables),
-            index_file,
-            None,
-            options.cache.overlay,
-            0,
-            observe,
-        )?;
+        let (mut state, opening) =
+            recovery::recover(Arc::new(tables), index_file, None, options.cache.overlay, 0, observe)?;
         if is_stale {
             // The file contains the names of all keys, and its replacement may not be written for a long
             // time. So it must not stay on disk in plain text or under a retired encryption key.
@@ -344,22 +333,13 @@ impl Store {
         // The index file describes the old database, and a restart must not combine it with the new one.
         index_file::remove(&*self.shared.disk, &self.shared.database)?;
         let overlay_bytes = self.options.cache.overlay;
-        let (state, _) = recovery::recover(
-            Arc::new(tables),
-            Ok(None),
-            shortcut,
-            overlay_bytes,
-            generation,
-            &|_| (),
-        )?;
+        let (state, _) =
+            recovery::recover(Arc::new(tables), Ok(None), shortcut, overlay_bytes, generation, &|_| ())?;
         let old = {
             let mut saved = self.shared.saved.events.lock();
             *saved = saved::Events::new(state.compacted);
             let mut current = self.shared.state.lock();
-            assert!(
-                state.applied >= current.applied,
-                "the snapshot is older than the applied state"
-            );
+            assert!(state.applied >= current.applied, "the snapshot is older than the applied state");
             self.shared.event_ring.clear();
             state.restart_feed(&self.shared.feed);
             self.shared.copy_switches(&state);

@@ -46,28 +46,18 @@ impl Pins {
     /// that the compact revision is not above `revision`, so that no compaction past it has begun.
     pub(crate) fn pin(self: &Arc<Self>, revision: u64) -> Pin {
         *self.at.lock().entry(revision).or_default() += 1;
-        Pin {
-            pins: Arc::clone(self),
-            revision,
-        }
+        Pin { pins: Arc::clone(self), revision }
     }
 
     /// The oldest revision with a pin that has not expired.
     pub(crate) fn oldest(&self) -> Option<u64> {
         let expired_below = self.expired_below.load(Ordering::SeqCst);
-        self.at
-            .lock()
-            .range(expired_below..)
-            .next()
-            .map(|(revision, _)| *revision)
+        self.at.lock().range(expired_below..).next().map(|(revision, _)| *revision)
     }
 
     /// Whether a read below `target` has advanced since the last call.
     pub(crate) fn has_advanced_below(&self, target: u64) -> bool {
-        self.advanced
-            .lock()
-            .take()
-            .is_some_and(|revision| revision < target)
+        self.advanced.lock().take().is_some_and(|revision| revision < target)
     }
 
     /// Records that a compaction at `target` proceeds despite older pins. To be called before it deletes

@@ -17,10 +17,7 @@ pub(super) struct ProjectedSize {
 
 impl ProjectedSize {
     pub(crate) fn of(state: &State) -> Self {
-        let size = Self {
-            written: AtomicU64::new(0),
-            total: AtomicU64::new(0),
-        };
+        let size = Self { written: AtomicU64::new(0), total: AtomicU64::new(0) };
         size.checkpointed(state);
         size
     }

@@ -102,9 +102,7 @@ impl RangeQuery {
 
     /// The number of keys in the range at the index root's revision: an estimate of the cost of a scan.
     pub fn keys(&self) -> u64 {
-        let Query {
-            range, root, earlier, ..
-        } = &*self.0;
+        let Query { range, root, earlier, .. } = &*self.0;
         let in_root = || Span::of(&range.key, &range.range_end).count(root);
         earlier.as_ref().map_or_else(in_root, Earlier::keys)
     }
@@ -118,9 +116,7 @@ impl RangeQuery {
     /// Returns the bytes of memory that [`RangeQuery::read_within`] needs for a sort by value, which reads
     /// every record of the range; `None` for any other order. At an older revision it is an estimate.
     pub fn value_sort_bytes(&self) -> Option<usize> {
-        let Query {
-            range, root, earlier, ..
-        } = &*self.0;
+        let Query { range, root, earlier, .. } = &*self.0;
         let sorts_values = range.sort_target == SortTarget::Value && !range.count_only;
         let in_root = || Span::of(&range.key, &range.range_end).bytes(root);
         let bytes =
@@ -153,10 +149,7 @@ impl RangeQuery {
 
     /// Returns a cursor at the first record of the result.
     pub fn cursor(&self) -> RangeCursor {
-        RangeCursor {
-            query: self.clone(),
-            cursor: Cursor::default(),
-        }
+        RangeCursor { query: self.clone(), cursor: Cursor::default() }
     }
 
     /// Runs `run`, then checks that no compaction or corruption has affected what it read.
@@ -168,9 +161,7 @@ impl RangeQuery {
         // A large sort by value loads its records on several threads, because it can send nothing until it
         // has read them all. That is not done within a budget that forbids waiting, which the other threads
         // would not obey.
-        let is_large_sort = self
-            .value_sort_bytes()
-            .is_some_and(|bytes| bytes as u64 >= parallel::BYTES_MIN);
+        let is_large_sort = self.value_sort_bytes().is_some_and(|bytes| bytes as u64 >= parallel::BYTES_MIN);
         let reading = Reading {
             root: &query.root,
             present: query.present,
@@ -234,16 +225,13 @@ impl RangeCursor {
     pub fn next_batch(&mut self, bytes_max: usize, limits: SortLimits) -> Result<Vec<Bytes>, ReadError> {
         self.query.0.pin.iter().for_each(Pin::advance);
         let cursor = &mut self.cursor;
-        self.query
-            .checked(|reading, range, read| cursor.next_batch(reading, range, bytes_max, limits, read))
+        self.query.checked(|reading, range, read| cursor.next_batch(reading, range, bytes_max, limits, read))
     }
 }
 
 /// Returns the revision that `range` names; `None` if it reads the newest.
 pub(super) fn named_revision(range: &Range) -> Option<u64> {
-    u64::try_from(range.revision)
-        .ok()
-        .filter(|revision| *revision > 0)
+    u64::try_from(range.revision).ok().filter(|revision| *revision > 0)
 }
 
 /// Loads the store's records, and copies those that come from the overlay. A record in the overlay shares its
@@ -259,15 +247,9 @@ struct Unshared<'a> {
 impl Unshared<'_> {
     fn load(&self, revisions: &[Revision]) -> Result<Vec<Option<Bytes>>, Fault> {
         // The copy is made after the lookup, which holds the state lock.
-        let found = self
-            .shared
-            .look_up(revisions, |row| (row.kv.clone(), true), |row| (row.kv, false))?;
+        let found = self.shared.look_up(revisions, |row| (row.kv.clone(), true), |row| (row.kv, false))?;
         let unshare = |(kv, is_shared): (Bytes, bool)| {
-            if is_shared {
-                Bytes::copy_from_slice(&kv)
-            } else {
-                kv
-            }
+            if is_shared { Bytes::copy_from_slice(&kv) } else { kv }
         };
         Ok(found.into_iter().map(|found| found.map(unshare)).collect())
     }
@@ -276,17 +258,11 @@ impl Unshared<'_> {
 impl Records for Unshared<'_> {
     fn rows(&self, revisions: &[Revision]) -> Result<Vec<Option<Arc<Row>>>, Fault> {
         let unshare = |(row, is_shared): (Arc<Row>, bool)| match is_shared {
-            true => Arc::new(Row {
-                kv: Bytes::copy_from_slice(&row.kv),
-                ..*row
-            }),
+            true => Arc::new(Row { kv: Bytes::copy_from_slice(&row.kv), ..*row }),
             false => row,
         };
-        let found = self.shared.look_up(
-            revisions,
-            |row| (Arc::clone(row), true),
-            |row| (Arc::new(row), false),
-        )?;
+        let found =
+            self.shared.look_up(revisions, |row| (Arc::clone(row), true), |row| (Arc::new(row), false))?;
         Ok(found.into_iter().map(|found| found.map(unshare)).collect())
     }
 

@@ -326,9 +326,7 @@ impl StoreReader {
     /// Computes etcd's HashKV at `revision`, or at the current revision if it is 0 or less. It reads the
     /// whole history, so it must not run on an async runtime's thread.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
-        Ok(self
-            .hash_kv_while(revision, &|| true)?
-            .expect("the hash is always wanted"))
+        Ok(self.hash_kv_while(revision, &|| true)?.expect("the hash is always wanted"))
     }
 
     /// As [`StoreReader::hash_kv`], but stops and returns `None` once `is_wanted` returns false. `is_wanted`
@@ -345,10 +343,7 @@ impl StoreReader {
     pub fn hash_before_compaction(&self, revision: i64) -> Option<HashKv> {
         let state = self.shared.state.lock();
         let hash = state.compaction_hashes.get(u64::try_from(revision).ok()?)?;
-        Some(HashKv {
-            revision: state.revision,
-            ..hash
-        })
+        Some(HashKv { revision: state.revision, ..hash })
     }
 
     /// The encoded `mvccpb.KeyValue` of one record; none if compaction has removed it.
@@ -413,9 +408,7 @@ impl Shared {
         written.sort_unstable();
         let (revisions, places): (Vec<_>, Vec<_>) = written.into_iter().unzip();
         if let Some(tables) = tables {
-            tables.look_up(&revisions, |found, row| {
-                rows[places[found]] = Some(of_tables(row))
-            })?;
+            tables.look_up(&revisions, |found, row| rows[places[found]] = Some(of_tables(row)))?;
         }
         Ok(rows)
     }
@@ -436,9 +429,7 @@ impl Records for Shared {
         let mut sizes: Vec<_> = revisions.iter().map(in_memory).collect();
         let tables = Arc::clone(&state.tables);
         MutexGuard::unlock_fair(state);
-        tables
-            .newest()
-            .fill_row_sizes(revisions, &mut sizes, tables.has_outgrown_cache())?;
+        tables.newest().fill_row_sizes(revisions, &mut sizes, tables.has_outgrown_cache())?;
         Ok(sizes)
     }
 
@@ -572,11 +563,7 @@ impl ReadView {
         if at > self.revision {
             return Err(Rejected::FutureRevision.into());
         }
-        let basis = Basis {
-            root: self.root.clone(),
-            present: self.revision,
-            complete: self.revision,
-        };
+        let basis = Basis { root: self.root.clone(), present: self.revision, complete: self.revision };
         let state = self.shared.state.lock();
         if state.compacted > Some(at) {
             return Err(Rejected::Compacted.into());
@@ -598,9 +585,7 @@ impl ReadView {
         }
 
         let applied = compare::run_reads(txn, self.decide(txn)?, self.revision, |range| {
-            self.range_within(range, &mut bytes_max)
-                .map_err(Stop::Failed)?
-                .ok_or(Stop::TooLarge)
+            self.range_within(range, &mut bytes_max).map_err(Stop::Failed)?.ok_or(Stop::TooLarge)
         });
         match applied {
             Ok(applied) => Ok(Some(applied)),
@@ -617,29 +602,19 @@ impl ReadView {
             reads.push((reads.len(), self.pinned_query(range)?));
             Ok::<_, ReadError>(RangeResult::default())
         })?;
-        Ok(DeferredResponse {
-            outline: Applied::Txn(outline),
-            reads,
-        })
+        Ok(DeferredResponse { outline: Applied::Txn(outline), reads })
     }
 
     /// Returns whether the comparisons of a read-only transaction hold, after checking the chosen branch.
     fn decide(&self, txn: &Txn) -> Result<bool, ReadError> {
-        let before = Before {
-            state: self.reading(),
-            compacted: self.shared.state.lock().compacted,
-        };
+        let before = Before { state: self.reading(), compacted: self.shared.state.lock().compacted };
         let decisions = before.decide(txn).map_err(|undecided| self.explain(undecided))?;
         before.check(txn, &decisions, |_| true)?;
         Ok(decisions.iter().next().unwrap_or_default())
     }
 
     fn reading(&self) -> Reading<'_, Shared> {
-        Reading {
-            root: &self.root,
-            present: self.revision,
-            records: &*self.shared,
-        }
+        Reading { root: &self.root, present: self.revision, records: &*self.shared }
     }
 
     /// Converts a failed evaluation into an error. A missing record means corruption, unless a compaction has

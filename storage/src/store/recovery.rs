@@ -133,14 +133,7 @@ pub(super) fn recover(
         log_hash.add_quota_alarm(*member);
     }
     let (leases, remaining) = tables.leases_and_checkpoints()?;
-    let checkpoint = Checkpoint {
-        tables: &tables,
-        meta: &meta,
-        log_hash,
-        leases,
-        remaining,
-        observe,
-    };
+    let checkpoint = Checkpoint { tables: &tables, meta: &meta, log_hash, leases, remaining, observe };
     let mut file_revision = None;
     let (from_file, unfit) = match index_file {
         Ok(Some(reader)) => {
@@ -152,10 +145,9 @@ pub(super) fn recover(
                     (Some(rebuilt), None)
                 }
                 Err(Failure::Fault(fault)) => return Err(fault),
-                Err(Failure::Mismatch(why)) if meta.compact_scheduled > Some(revision) => (
-                    None,
-                    Some(format!("a compaction has passed revision {revision}, and {why}")),
-                ),
+                Err(Failure::Mismatch(why)) if meta.compact_scheduled > Some(revision) => {
+                    (None, Some(format!("a compaction has passed revision {revision}, and {why}")))
+                }
                 Err(Failure::Mismatch(why)) => (None, Some(why)),
             }
         }
@@ -204,11 +196,7 @@ pub(super) fn recover(
         leases: rebuilt.leases,
         alarms: meta.alarms.into_iter().collect(),
         quota_alarms,
-        members: meta
-            .members
-            .into_iter()
-            .map(|member| (member.id, member))
-            .collect(),
+        members: meta.members.into_iter().map(|member| (member.id, member)).collect(),
         removed_members: meta.removed_members.into_iter().collect(),
         cluster_version: meta.cluster_version,
         feature_level,
@@ -262,9 +250,8 @@ impl Checkpoint<'_> {
         let attempt = match shortcut {
             Some(Shortcut::Received(received)) => self.verify(received.index, received.scan).ok(),
             Some(Shortcut::Update(mut update)) => {
-                let rows = self.read_rows(from, new_scan(), |row| {
-                    update.push(row.key, row.meta, row.previous)
-                })?;
+                let rows =
+                    self.read_rows(from, new_scan(), |row| update.push(row.key, row.meta, row.previous))?;
                 self.verify(update.finish(), rows).ok()
             }
             None => None,
@@ -273,9 +260,8 @@ impl Checkpoint<'_> {
             return Ok(rebuilt);
         }
         let mut newest = NewestRecords::default();
-        let rows = self.read_rows(from, new_scan(), |row| {
-            newest.push(row.key, row.meta, row.previous.is_some())
-        })?;
+        let rows =
+            self.read_rows(from, new_scan(), |row| newest.push(row.key, row.meta, row.previous.is_some()))?;
         self.verify(self.build_index(newest.finish()), rows)
     }
 
@@ -294,9 +280,7 @@ impl Checkpoint<'_> {
         let compacted = self.meta.compact_scheduled.unwrap_or(0);
         let revision = reader.revision();
         if revision > self.meta.revision {
-            return Err(reader
-                .unfit(format!("revision {revision} is after the checkpoint"))
-                .into());
+            return Err(reader.unfit(format!("revision {revision} is after the checkpoint")).into());
         }
         let mut live_changes = reader.live_changes()?;
         // The creations and deletions since the file are rebuilt from the rows. A compaction has deleted some
@@ -335,20 +319,13 @@ impl Checkpoint<'_> {
         let mut hash = self.log_hash;
         let mut leases = Leases::restore(self.leases.iter().map(|lease| (lease.id, lease.ttl)))
             .with_checkpoints(self.remaining.clone());
-        let mut opening = Opening {
-            rows: rows.count,
-            ..Opening::default()
-        };
+        let mut opening = Opening { rows: rows.count, ..Opening::default() };
         let mut newest = 0;
         let (mut live_keys, mut live_bytes) = (0_u64, 0_u64);
         let mut missing_lease = None;
         index.view().for_each(&[], None, |key, meta| {
             opening.keys += 1;
-            self.report(
-                "verifying the index",
-                opening.keys,
-                Some((live_keys, index.len_live())),
-            );
+            self.report("verifying the index", opening.keys, Some((live_keys, index.len_live())));
             if meta.live {
                 hash.replace_key(key, None, Some(meta));
                 newest = newest.max(meta.modified.main);
@@ -362,15 +339,11 @@ impl Checkpoint<'_> {
             ControlFlow::Continue(())
         });
         if let Some(lease) = missing_lease {
-            return Err(Failure::Mismatch(format!(
-                "a key refers to missing lease {lease}"
-            )));
+            return Err(Failure::Mismatch(format!("a key refers to missing lease {lease}")));
         }
         hash_non_key_state(&mut hash, &leases, self.meta);
         if hash.value() != self.meta.hash {
-            return Err(Failure::Mismatch(
-                "the rows do not match the checkpoint's hash".into(),
-            ));
+            return Err(Failure::Mismatch("the rows do not match the checkpoint's hash".into()));
         }
         debug_assert_eq!(
             (index.len_live(), index.view().bytes(&[], None)),
@@ -395,20 +368,15 @@ impl Checkpoint<'_> {
         mut scan: RowScan,
         mut visit: impl FnMut(ScannedRow<'_>),
     ) -> Result<RowScan, Fault> {
-        let (all_rows, mains) = (
-            self.tables.contents().rows,
-            (self.meta.revision + 1).saturating_sub(from.main),
-        );
+        let (all_rows, mains) =
+            (self.tables.contents().rows, (self.meta.revision + 1).saturating_sub(from.main));
         self.tables.scan_from(from, |revision, row| {
             let scanned = scan.push(revision, &row);
             visit(scanned.map_err(|what| Fault::damaged(self.tables.path(), 0, what))?);
             // The number of rows after the index file is unknown, so their revisions stand in for it.
             let (stage, share) = match from.main {
                 0 => ("reading all rows", (scan.count, all_rows)),
-                _ => (
-                    "reading the rows after the index file",
-                    (revision.main - from.main, mains),
-                ),
+                _ => ("reading the rows after the index file", (revision.main - from.main, mains)),
             };
             self.report(stage, scan.count, Some(share));
             Ok(())

@@ -36,9 +36,7 @@ impl RowScan {
     /// Starts a scan at `from` of the checkpoint with the state `meta`. Creations and deletions are appended
     /// to `live_changes`.
     pub(super) fn new(meta: &Meta, from: Revision, live_changes: LiveChanges) -> Self {
-        let first_main = from
-            .main
-            .max(meta.compact_scheduled.unwrap_or(0).saturating_add(1));
+        let first_main = from.main.max(meta.compact_scheduled.unwrap_or(0).saturating_add(1));
         Self {
             history: History::new(first_main),
             live_changes,
@@ -81,11 +79,7 @@ impl RowScan {
         }
         self.count += 1;
         let is_compacted = Some(revision.main) <= self.compact_finished;
-        Ok(ScannedRow {
-            key: kv.key,
-            meta,
-            previous: if is_compacted { None } else { row.previous },
-        })
+        Ok(ScannedRow { key: kv.key, meta, previous: if is_compacted { None } else { row.previous } })
     }
 }
 
@@ -105,10 +99,7 @@ pub struct ReceivedIndex {
 impl IndexCollector {
     /// Starts with the snapshot's state record.
     pub(crate) fn new(meta: &Meta) -> Self {
-        Self {
-            scan: RowScan::of_all_rows(meta),
-            newest: NewestRecords::default(),
-        }
+        Self { scan: RowScan::of_all_rows(meta), newest: NewestRecords::default() }
     }
 
     /// Adds the snapshot's next row. An error says why the row cannot belong to the snapshot.
@@ -121,9 +112,6 @@ impl IndexCollector {
     /// Builds the index. Call it on the thread that added the rows: the allocator can then reuse the memory
     /// of the collected entries, which are freed as the index grows.
     pub fn finish(self) -> Box<ReceivedIndex> {
-        Box::new(ReceivedIndex {
-            scan: self.scan,
-            index: Index::bulk_load(self.newest.finish()),
-        })
+        Box::new(ReceivedIndex { scan: self.scan, index: Index::bulk_load(self.newest.finish()) })
     }
 }

@@ -41,10 +41,7 @@ impl Sessions {
             return false;
         }
         if id.session > session.session {
-            *session = Session {
-                session: id.session,
-                ..Session::default()
-            };
+            *session = Session { session: id.session, ..Session::default() };
         }
         // The origin no longer waits for the commands below `low`. They all count as applied from here on, so
         // a late copy is dropped although its number is no longer stored.
@@ -142,11 +139,7 @@ mod tests {
     use super::*;
 
     fn id(session: u64, seq: u64) -> CommandId {
-        CommandId {
-            origin: 9,
-            session,
-            seq,
-        }
+        CommandId { origin: 9, session, seq }
     }
 
     #[test]

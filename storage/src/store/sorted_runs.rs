@@ -33,19 +33,10 @@ impl Run {
     pub(super) fn push(&mut self, key: &[u8], meta: &KeyMeta) {
         let shared = common_len(&self.last_key, key);
         let bytes = key.len() - shared + NUMBERS_BYTES_MAX;
-        if self
-            .chunks
-            .back()
-            .is_none_or(|last| last.capacity() - last.len() < bytes)
-        {
+        if self.chunks.back().is_none_or(|last| last.capacity() - last.len() < bytes) {
             self.chunks.push_back(Vec::with_capacity(CHUNK_BYTES.max(bytes)));
         }
-        put_entry(
-            self.chunks.back_mut().expect("a chunk has room"),
-            shared,
-            key,
-            meta,
-        );
+        put_entry(self.chunks.back_mut().expect("a chunk has room"), shared, key, meta);
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(&key[shared..]);
         self.entries += 1;
@@ -69,18 +60,12 @@ impl Merge {
     /// Starts a merge of `runs`.
     pub(super) fn of(runs: Vec<Run>) -> Self {
         let cursors = runs.into_iter().filter_map(|run| {
-            let mut rest = Unread {
-                chunks: run.chunks,
-                offset: 0,
-            };
+            let mut rest = Unread { chunks: run.chunks, offset: 0 };
             let mut key = Vec::new();
             let meta = rest.take(&mut key)?;
             Some(Box::new(Cursor { key, meta, rest }))
         });
-        Self {
-            cursors: cursors.collect(),
-            keys: BytesMut::new(),
-        }
+        Self { cursors: cursors.collect(), keys: BytesMut::new() }
     }
 }
 

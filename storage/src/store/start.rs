@@ -58,14 +58,8 @@ impl Store {
         state.bump_row = Some(revision);
         // The revisions of a timeline have no gaps, so the archive begins a new one.
         state.timeline = None;
-        let meta = Meta {
-            log_end: stored.log_end,
-            ..state.meta(stored.compact_finished)
-        };
-        let batch = WriteBatch {
-            meta,
-            ..WriteBatch::default()
-        };
+        let meta = Meta { log_end: stored.log_end, ..state.meta(stored.compact_finished) };
+        let batch = WriteBatch { meta, ..WriteBatch::default() };
         state.tables.write(&batch, true)
     }
 }

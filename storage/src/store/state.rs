@@ -178,11 +178,7 @@ impl State {
     /// Captures the content of an index file. The data is shared, not copied, so this takes microseconds at
     /// any size.
     pub(crate) fn moment(&self) -> Moment {
-        Moment {
-            revision: self.revision,
-            root: self.index.root(),
-            live_changes: self.live_changes.clone(),
-        }
+        Moment { revision: self.revision, root: self.index.root(), live_changes: self.live_changes.clone() }
     }
 
     /// Returns the checkpoint metadata: everything except rows and leases.
@@ -256,11 +252,7 @@ impl Records for State {
 
 /// Returns the fault for a row that should exist but is missing.
 pub(super) fn row_missing(tables: &Tables, revision: Revision) -> Fault {
-    Fault::damaged(
-        tables.path(),
-        0,
-        format!("the row of revision {revision} is missing"),
-    )
+    Fault::damaged(tables.path(), 0, format!("the row of revision {revision} is missing"))
 }
 
 /// Precedes the quota alarms in [`Meta::sessions`]. No bump row has this revision.

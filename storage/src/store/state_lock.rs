@@ -14,10 +14,7 @@ pub(super) struct StateLock {
 
 impl StateLock {
     pub(crate) fn new(state: State) -> Self {
-        Self {
-            state: Mutex::new(state),
-            is_contended: AtomicBool::new(false),
-        }
+        Self { state: Mutex::new(state), is_contended: AtomicBool::new(false) }
     }
 
     /// Locks the state. A long command can be in progress: see [`State::settled_root`].

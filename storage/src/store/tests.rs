@@ -43,29 +43,17 @@ impl ApplySink for Told {
 fn open(directory: &Path) -> Store {
     let options = StoreOptions {
         database: directory.join("db"),
-        cache: CacheBudget {
-            overlay: 1 << 20,
-            event_ring: 1 << 20,
-            ..CacheBudget::default()
-        },
+        cache: CacheBudget { overlay: 1 << 20, event_ring: 1 << 20, ..CacheBudget::default() },
     };
     Store::open(Arc::new(RealDisk::default()), options).unwrap()
 }
 
 pub(super) fn put(key: &'static str, value: &'static str) -> Command {
-    Command::Put(Put {
-        key: key.into(),
-        value: value.into(),
-        ..Put::default()
-    })
+    Command::Put(Put { key: key.into(), value: value.into(), ..Put::default() })
 }
 
 fn all() -> Range {
-    Range {
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        ..Range::default()
-    }
+    Range { key: Bytes::from_static(b"\0"), range_end: Bytes::from_static(b"\0"), ..Range::default() }
 }
 
 impl Fixture {
@@ -73,30 +61,15 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         let store = open(directory.path());
         let checkpointer = store.checkpointer();
-        Self {
-            directory,
-            store,
-            checkpointer,
-            seq: 0,
-        }
+        Self { directory, store, checkpointer, seq: 0 }
     }
 
     pub(super) fn reopen(self) -> Self {
-        let Self {
-            directory,
-            store,
-            checkpointer,
-            seq,
-        } = self;
+        let Self { directory, store, checkpointer, seq } = self;
         drop((store, checkpointer));
         let store = open(directory.path());
         let checkpointer = store.checkpointer();
-        Self {
-            directory,
-            store,
-            checkpointer,
-            seq,
-        }
+        Self { directory, store, checkpointer, seq }
     }
 
     pub(super) fn next(&self) -> LogPosition {
@@ -106,15 +79,7 @@ impl Fixture {
 
     pub(super) fn propose(&mut self, command: Command) -> Proposal {
         self.seq += 1;
-        Proposal {
-            id: CommandId {
-                origin: 1,
-                session: 1,
-                seq: self.seq,
-            },
-            low: self.seq,
-            command,
-        }
+        Proposal { id: CommandId { origin: 1, session: 1, seq: self.seq }, low: self.seq, command }
     }
 
     /// Applies `proposal`, and returns whether it was admitted.
@@ -185,10 +150,7 @@ fn puts_are_read_back_now_in_the_past_and_after_a_restart() {
     assert_eq!(fixture.store.reader().rolling_hash(), hash);
     assert_eq!(fixture.values(&all()), now);
     let then = fixture.values(&Range { revision: 3, ..all() });
-    assert_eq!(
-        then,
-        [("a", "1"), ("b", "2")].map(|(key, value)| (key.to_owned(), value.to_owned()))
-    );
+    assert_eq!(then, [("a", "1"), ("b", "2")].map(|(key, value)| (key.to_owned(), value.to_owned())));
 }
 
 /// Reads of the past went back through each change of keys that were not there yet, tens of thousands of
@@ -196,10 +158,7 @@ fn puts_are_read_back_now_in_the_past_and_after_a_restart() {
 #[test]
 fn a_key_is_read_as_it_was_before_it_was_created_anew() {
     let mut fixture = Fixture::new();
-    let delete = Command::DeleteRange(DeleteRange {
-        key: "a".into(),
-        ..DeleteRange::default()
-    });
+    let delete = Command::DeleteRange(DeleteRange { key: "a".into(), ..DeleteRange::default() });
     // Revisions 2 to 9. "c" comes together with another key.
     let both = Txn {
         success: [("c", "1"), ("d", "1")]
@@ -233,10 +192,7 @@ fn a_key_is_read_as_it_was_before_it_was_created_anew() {
         (9, "a=4 b=1 c=2 d=1"),
     ] {
         let values = fixture.values(&Range { revision, ..all() });
-        let pairs: Vec<_> = values
-            .iter()
-            .map(|(key, value)| format!("{key}={value}"))
-            .collect();
+        let pairs: Vec<_> = values.iter().map(|(key, value)| format!("{key}={value}")).collect();
         assert_eq!(pairs.join(" "), expected, "at revision {revision}");
     }
 }
@@ -249,11 +205,7 @@ fn a_position_said_to_be_durable_is_there_after_a_power_loss() {
     let store = |disk: &FaultyDisk| {
         let options = StoreOptions {
             database: "snap/db".into(),
-            cache: CacheBudget {
-                overlay: 1 << 20,
-                event_ring: 1 << 20,
-                ..CacheBudget::default()
-            },
+            cache: CacheBudget { overlay: 1 << 20, event_ring: 1 << 20, ..CacheBudget::default() },
         };
         Store::open(Arc::new(disk.clone()), options).unwrap()
     };
@@ -287,9 +239,7 @@ fn second_copy_of_a_command_does_nothing() {
 #[test]
 fn batch_larger_than_a_lock_turn_is_applied_whole() {
     let mut fixture = Fixture::new();
-    let proposals: Vec<_> = (0..3 * COMMANDS_PER_LOCK)
-        .map(|_| fixture.propose(put("a", "1")))
-        .collect();
+    let proposals: Vec<_> = (0..3 * COMMANDS_PER_LOCK).map(|_| fixture.propose(put("a", "1"))).collect();
     assert_eq!(fixture.apply(&proposals).outcomes.len(), proposals.len());
     assert_eq!(fixture.store.applied(), Some(LogPosition { term: 1, index: 0 }));
     let revision = fixture.store.reader().revision();
@@ -313,11 +263,7 @@ fn key_may_change_twice_in_one_revision() {
                 range_end: Bytes::from_static(b"\0"),
                 prev_kv: true,
             }),
-            TxnOp::Put(Put {
-                key: "b".into(),
-                value: "1".into(),
-                ..Put::default()
-            }),
+            TxnOp::Put(Put { key: "b".into(), value: "1".into(), ..Put::default() }),
         ],
         ..Txn::default()
     }));
@@ -326,10 +272,8 @@ fn key_may_change_twice_in_one_revision() {
     for reopened in [false, true] {
         let history = fixture.store.reader().history(3, 1 << 20).unwrap();
         let events: Vec<_> = history.batches.iter().flat_map(|batch| &batch.events).collect();
-        let summary: Vec<_> = events
-            .iter()
-            .map(|event: &&Event| (event.kind, event.revision, event.previous))
-            .collect();
+        let summary: Vec<_> =
+            events.iter().map(|event: &&Event| (event.kind, event.revision, event.previous)).collect();
         assert_eq!(
             summary,
             [
@@ -391,15 +335,9 @@ fn a_compaction_looks_for_rows_without_writing() {
     for _ in 0..5 {
         fixture.run(put("a", value)).unwrap();
     }
-    assert!(
-        !fixture.checkpointer.step_without_commit().unwrap(),
-        "there is no compaction"
-    );
+    assert!(!fixture.checkpointer.step_without_commit().unwrap(), "there is no compaction");
     fixture.run(Command::Compact { revision: 6 }).unwrap();
-    assert!(
-        !fixture.checkpointer.step_without_commit().unwrap(),
-        "a step begins it, which writes its rows"
-    );
+    assert!(!fixture.checkpointer.step_without_commit().unwrap(), "a step begins it, which writes its rows");
     assert!(fixture.checkpointer.step(false).unwrap().compaction_pending);
     fixture.run(put("b", "1")).unwrap();
     let unwritten = fixture.store.reader().unwritten_bytes();
@@ -449,11 +387,7 @@ fn the_space_of_what_compaction_forgets_comes_back_by_itself() {
         assert!(steps < 1_000, "it never ends");
     }
     assert_eq!(fixture.store.reader().tables().contents().rows, 1);
-    assert!(
-        bytes_taken(&fixture) < 2_000_000,
-        "{} bytes",
-        bytes_taken(&fixture)
-    );
+    assert!(bytes_taken(&fixture) < 2_000_000, "{} bytes", bytes_taken(&fixture));
     let mut fixture = fixture.reopen();
     assert_eq!(fixture.store.reader().tables().contents().rows, 1);
     for _ in 0..100 {
@@ -466,31 +400,14 @@ fn the_space_of_what_compaction_forgets_comes_back_by_itself() {
 #[test]
 fn compaction_deletes_what_it_forgets_and_forgets_dead_keys() {
     let mut fixture = Fixture::new();
-    let delete = |key: &'static str| {
-        Command::DeleteRange(DeleteRange {
-            key: key.into(),
-            ..DeleteRange::default()
-        })
-    };
+    let delete =
+        |key: &'static str| Command::DeleteRange(DeleteRange { key: key.into(), ..DeleteRange::default() });
     // Revisions 2 to 7; b is dead before the compact revision, c at it.
-    for command in [
-        put("a", "1"),
-        put("b", "1"),
-        put("c", "1"),
-        put("a", "2"),
-        delete("b"),
-        delete("c"),
-    ] {
+    for command in [put("a", "1"), put("b", "1"), put("c", "1"), put("a", "2"), delete("b"), delete("c")] {
         fixture.run(command).unwrap();
     }
-    assert_eq!(
-        fixture.run(Command::Compact { revision: 7 }),
-        Ok(Applied::Compact)
-    );
-    assert_eq!(
-        fixture.run(Command::Compact { revision: 7 }),
-        Err(Rejected::Compacted)
-    );
+    assert_eq!(fixture.run(Command::Compact { revision: 7 }), Ok(Applied::Compact));
+    assert_eq!(fixture.run(Command::Compact { revision: 7 }), Err(Rejected::Compacted));
     while fixture.checkpointer.step(true).unwrap().compaction_pending {}
     let reader = fixture.store.reader();
     assert!(reader.compaction_finished(7) && !reader.compaction_finished(8));
@@ -519,20 +436,11 @@ fn rows_that_are_not_the_checkpoints_are_found_at_start() {
         ..crate::tables::WriteBatch::default()
     };
     tables.write(&stolen, true).unwrap();
-    let Fixture {
-        directory,
-        store,
-        checkpointer,
-        ..
-    } = fixture;
+    let Fixture { directory, store, checkpointer, .. } = fixture;
     drop((store, checkpointer, tables));
     let options = StoreOptions {
         database: directory.path().join("db"),
-        cache: CacheBudget {
-            overlay: 0,
-            event_ring: 0,
-            ..CacheBudget::default()
-        },
+        cache: CacheBudget { overlay: 0, event_ring: 0, ..CacheBudget::default() },
     };
     let fault = Store::open(Arc::new(RealDisk::default()), options).err();
     assert!(matches!(fault, Some(Fault::Damaged { .. })), "{fault:?}");
@@ -611,33 +519,16 @@ fn a_partly_applied_entry_is_never_checkpointed() {
     let mut fixture = Fixture::new();
     fixture.run(put("a", "1")).unwrap();
     let durable = fixture.checkpointer.step(true).unwrap().durable.unwrap();
-    let proposal = |seq| Proposal {
-        id: CommandId {
-            origin: 9,
-            session: 1,
-            seq,
-        },
-        low: 1,
-        command: put("b", "2"),
-    };
+    let proposal =
+        |seq| Proposal { id: CommandId { origin: 9, session: 1, seq }, low: 1, command: put("b", "2") };
     let entry = encode_batch(&[proposal(1), proposal(2)]);
-    let next = LogPosition {
-        index: durable.index + 1,
-        ..durable
-    };
+    let next = LogPosition { index: durable.index + 1, ..durable };
     let truncated = entry.slice(..entry.len() - 1);
     fixture.store.apply_batch(next, &truncated, &mut ()).unwrap_err();
-    assert_eq!(
-        fixture.store.reader().revision(),
-        3,
-        "the first command took effect"
-    );
+    assert_eq!(fixture.store.reader().revision(), 3, "the first command took effect");
 
     let refusal = fixture.checkpointer.step(true).map(drop).unwrap_err();
     assert!(refusal.to_string().contains("only partly applied"), "{refusal}");
     let fixture = fixture.reopen();
-    assert_eq!(
-        (fixture.store.applied(), fixture.store.reader().revision()),
-        (Some(durable), 2)
-    );
+    assert_eq!((fixture.store.applied(), fixture.store.reader().revision()), (Some(durable), 2));
 }

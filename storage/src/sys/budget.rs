@@ -56,17 +56,10 @@ fn within<T>(may_wait: bool, read: impl FnOnce() -> T) -> Result<T, Exceeded> {
             BUDGET.set(self.0);
         }
     }
-    let budget = Budget {
-        steps_left: STEPS_MAX,
-        may_wait,
-        exceeded: None,
-    };
+    let budget = Budget { steps_left: STEPS_MAX, may_wait, exceeded: None };
     let _restore = Restore(BUDGET.replace(Some(budget)));
     let result = read();
-    BUDGET
-        .get()
-        .and_then(|budget| budget.exceeded)
-        .map_or(Ok(result), Err)
+    BUDGET.get().and_then(|budget| budget.exceeded).map_or(Ok(result), Err)
 }
 
 /// Counts one step, and returns whether the read may take it.

@@ -59,9 +59,7 @@ mod tests {
     fn every_alignment_and_block_size_matches_the_bitwise_definition() {
         let bitwise = |bytes: &[u8]| {
             !bytes.iter().fold(u32::MAX, |crc, byte| {
-                (0..8).fold(crc ^ u32::from(*byte), |crc, _| {
-                    (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78)
-                })
+                (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78))
             })
         };
         let bytes: Vec<u8> = (0..26_008_u32).map(|at| (at * at % 251) as u8).collect();

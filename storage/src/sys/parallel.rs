@@ -20,17 +20,10 @@ pub fn both<A: Send, B>(name: &str, helper: impl FnOnce() -> A + Send, own: impl
     let helper = Mutex::new(Some(helper));
     let help = || helper.lock().take().expect("only one thread runs the helper")();
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new()
-            .name(name.to_owned())
-            .spawn_scoped(scope, help);
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, help);
         let own = own();
         match thread {
-            Ok(thread) => (
-                thread
-                    .join()
-                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-                own,
-            ),
+            Ok(thread) => (thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), own),
             Err(_) => (help(), own),
         }
     })
@@ -54,9 +47,7 @@ pub(crate) fn map<P: Sync, T: Send>(name: &str, parts: &[P], work: impl Fn(&P) -
     std::thread::scope(|scope| {
         for _ in 1..cores.min(THREADS_MAX).min(parts.len()) {
             // If a thread cannot be started, the others take its parts.
-            let _ = std::thread::Builder::new()
-                .name(name.to_owned())
-                .spawn_scoped(scope, take_parts);
+            let _ = std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, take_parts);
         }
         take_parts();
     });

@@ -36,9 +36,7 @@ impl PassThread {
             throttle::lower_priority(bytes);
             queued.into_iter().for_each(|job| job());
         });
-        Self {
-            jobs: thread.is_ok().then_some(jobs),
-        }
+        Self { jobs: thread.is_ok().then_some(jobs) }
     }
 
     /// Runs `step`, and blocks until it has ended.

@@ -68,10 +68,7 @@ pub(crate) fn yield_if_due() {
 }
 
 /// Sleeps briefly, so that other threads get a lock that the caller has just released.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "only after contention, which a simulation does not have"
-)]
+#[expect(clippy::disallowed_methods, reason = "only after contention, which a simulation does not have")]
 pub(crate) fn pause() {
     std::thread::sleep(PAUSE);
 }
@@ -107,16 +104,11 @@ pub fn run_bulk<T: Send>(bytes: u64, work: impl FnOnce() -> T + Send) -> T {
                 lower_priority(bytes);
                 run()
             });
-            thread
-                .ok()?
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            thread.ok()?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     };
     let result = (bytes >= BULK_BYTES_MIN).then(|| on_thread(&mut run)).flatten();
-    result
-        .or_else(run)
-        .expect("the work runs on one of the two threads")
+    result.or_else(run).expect("the work runs on one of the two threads")
 }
 
 /// Requests the longest scheduler slice for the calling thread, so that threads that wake up preempt it

@@ -15,10 +15,7 @@ const TABLE_BITS: u32 = 18;
 /// Returns a dictionary of at most `bytes_max` for compression `level`, or `None` if the samples do not yield
 /// one. `samples` is their concatenation, and `lengths` has the length of each. The result is deterministic.
 pub(crate) fn train(samples: &[u8], lengths: &[usize], bytes_max: usize, level: i32) -> Option<Vec<u8>> {
-    assert!(
-        lengths.iter().sum::<usize>() <= samples.len(),
-        "a sample is missing"
-    );
+    assert!(lengths.iter().sum::<usize>() <= samples.len(), "a sample is missing");
     let count = u32::try_from(lengths.len()).ok()?;
     let parameters = zstd_sys::ZDICT_fastCover_params_t {
         k: SEGMENT_BYTES,

@@ -35,24 +35,19 @@ pub fn install(disk: &dyn Disk, temporary: &Path, target: &Path) -> Result<(), F
     disk.open(temporary, false)
         .and_then(|file| file.sync())
         .map_err(|error| Fault::io("sync", temporary, error))?;
-    disk.rename(temporary, target)
-        .map_err(|error| Fault::io("rename", temporary, error))?;
+    disk.rename(temporary, target).map_err(|error| Fault::io("rename", temporary, error))?;
     let directory = directory_of(target);
-    disk.sync_directory(directory)
-        .map_err(|error| Fault::io("sync directory", directory, error))
+    disk.sync_directory(directory).map_err(|error| Fault::io("sync directory", directory, error))
 }
 
 /// Removes what an interrupted creation or transfer has left in `directory`. To be called at start, before
 /// anything is written there.
 pub fn remove_leftovers(disk: &dyn Disk, directory: &Path) -> Result<(), Fault> {
-    let names = disk
-        .list(directory)
-        .map_err(|error| Fault::io("list", directory, error))?;
+    let names = disk.list(directory).map_err(|error| Fault::io("list", directory, error))?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)) {
         let path = directory.join(name);
         crate::cover!("snapshot_leftover_removed");
-        disk.remove(&path)
-            .map_err(|error| Fault::io("remove", &path, error))?;
+        disk.remove(&path).map_err(|error| Fault::io("remove", &path, error))?;
     }
     Ok(())
 }

@@ -190,9 +190,8 @@ impl WriteState {
     fn summary(&self) -> Summary {
         let Ledger { counts, encoder, .. } = &self.ledger;
         let disk_bytes = self.engine.file.disk_bytes().unwrap_or(counts.stored_bytes());
-        let (used_bytes, overhead_bytes) = self
-            .pages
-            .unwrap_or((disk_bytes, disk_bytes.saturating_sub(counts.stored_bytes())));
+        let (used_bytes, overhead_bytes) =
+            self.pages.unwrap_or((disk_bytes, disk_bytes.saturating_sub(counts.stored_bytes())));
         Summary {
             usage: FileUsage {
                 file_id: Arc::as_ptr(&self.engine).addr(),
@@ -271,10 +270,7 @@ impl Tables {
     }
 
     fn open_existing(disk: Arc<dyn Disk>, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
-        let (engine, encoding) = (
-            Arc::new(Engine::open(&*disk, path, cache_bytes)?),
-            disk.encoding(),
-        );
+        let (engine, encoding) = (Arc::new(Engine::open(&*disk, path, cache_bytes)?), disk.encoding());
         let stored = ReadTxn::newest(&engine, Arc::new(Decoder::of_state(encoding.keys.clone())))?;
         let ledger = Ledger::new(stored.state()?.1, Encoder::load(&encoding, &stored)?);
         let opened = Self::over(disk, engine, ledger, cache_bytes)?;
@@ -300,8 +296,7 @@ impl Tables {
     /// # Errors
     /// [`Fault::Io`] if the lookup fails for any reason other than a missing file.
     pub fn try_exists(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
-        disk.try_exists(path)
-            .map_err(|error| Fault::io("look up", path, error))
+        disk.try_exists(path).map_err(|error| Fault::io("look up", path, error))
     }
 
     /// Creates an empty database in a new file. The file is not valid after a crash until a durable write and
@@ -318,15 +313,8 @@ impl Tables {
     ) -> Result<Self, Fault> {
         let engine = Engine::create(&*disk, path, cache_bytes)?;
         let mut ledger = Ledger::new(Counts::default(), Encoder::new(&disk.encoding()));
-        write_batch(
-            &engine,
-            &WriteBatch::default(),
-            &LeaseCheckpoints::new(),
-            &mut ledger,
-            false,
-            &|| (),
-        )
-        .map_err(|error| engine::fault(&engine.file, error))?;
+        write_batch(&engine, &WriteBatch::default(), &LeaseCheckpoints::new(), &mut ledger, false, &|| ())
+            .map_err(|error| engine::fault(&engine.file, error))?;
         Self::over(disk, Arc::new(engine), ledger, 0)
     }
 
@@ -336,13 +324,8 @@ impl Tables {
         ledger: Ledger,
         cache_bytes: usize,
     ) -> Result<Self, Fault> {
-        let writer = WriteState {
-            ledger,
-            is_durable: false,
-            free_space: FreeSpace::default(),
-            pages: None,
-            engine,
-        };
+        let writer =
+            WriteState { ledger, is_durable: false, free_space: FreeSpace::default(), pages: None, engine };
         Ok(Self {
             disk,
             path: writer.engine.file.path().to_owned(),
@@ -433,11 +416,7 @@ impl Tables {
         // concurrently. In a small database, redb's cache saves more than that.
         let avoids_waits = file.must_not_wait()
             || (file.can_read_cached && revisions.len() >= ANNOUNCED_ROWS_MIN && self.has_outgrown_cache());
-        if let Some(bulk) = self
-            .bulk_for(revisions.len())
-            .as_ref()
-            .or(avoids_waits.then_some(&newest))
-        {
+        if let Some(bulk) = self.bulk_for(revisions.len()).as_ref().or(avoids_waits.then_some(&newest)) {
             bulk.look_up_in_bulk(revisions, |place, row| {
                 is_missing[place] = false;
                 found(place, row);
@@ -659,11 +638,7 @@ impl Tables {
     /// Returns the number of rows, their bytes and the number of leases, as of the newest write.
     pub fn contents(&self) -> Contents {
         let counts = self.writer.lock().ledger.counts;
-        Contents {
-            rows: counts.rows,
-            row_bytes: counts.row_bytes,
-            leases: counts.leases,
-        }
+        Contents { rows: counts.rows, row_bytes: counts.row_bytes, leases: counts.leases }
     }
 
     /// The database file.

@@ -84,10 +84,7 @@ impl ReadTxn {
 
     /// Returns the table value of dictionary `number`, unverified.
     pub(super) fn dictionary(&self, number: u8) -> Result<Option<Vec<u8>>, Fault> {
-        let found = self
-            .dictionaries
-            .as_ref()
-            .map_or(Ok(None), |table| table.get(number));
+        let found = self.dictionaries.as_ref().map_or(Ok(None), |table| table.get(number));
         let found = found.map_err(|error| fault(&self.file, error))?;
         Ok(found.map(|value| value.value().to_vec()))
     }
@@ -124,9 +121,7 @@ impl ReadTxn {
     /// Returns the size of the row of one revision. It reads neither overflow pages nor the record, and
     /// relies on the checksum of the row's block.
     pub(crate) fn row_size(&self, revision: Revision) -> Result<Option<RowSize>, Fault> {
-        self.with_value(revision, |value| {
-            row::size_of_row(value).ok_or_else(|| self.damaged_row(revision))
-        })
+        self.with_value(revision, |value| row::size_of_row(value).ok_or_else(|| self.damaged_row(revision)))
     }
 
     /// Fills in each of `sizes` that is `None` with the size of the row at the same place in `revisions`, if
@@ -168,9 +163,7 @@ impl ReadTxn {
         }
         let mut sum = 0;
         for (count, revision) in (1..).zip(revisions) {
-            sum += self
-                .with_value(*revision, |value| Ok(row::bytes_in_pieces(value)))?
-                .unwrap_or(0);
+            sum += self.with_value(*revision, |value| Ok(row::bytes_in_pieces(value)))?.unwrap_or(0);
             if sum >= bytes {
                 return Ok(count);
             }
@@ -215,9 +208,8 @@ impl ReadTxn {
             Some(Entry::InPieces(mut row)) => {
                 let range = overflow::key(key, 0)..overflow::key(key, row.pieces());
                 if let Some(pieces) = &self.pieces {
-                    let found = pieces
-                        .range(&range.start..&range.end)
-                        .map_err(|error| fault(&self.file, error))?;
+                    let found =
+                        pieces.range(&range.start..&range.end).map_err(|error| fault(&self.file, error))?;
                     for (number, found) in (0..).zip(found) {
                         let (_, content) = found.map_err(|error| fault(&self.file, error))?;
                         // One that is not the row's own fails its checksum.
@@ -281,24 +273,13 @@ impl ReadTxn {
 
     /// All leases, by id. Fails like [`ReadTxn::rows`].
     pub(crate) fn leases(self: &Arc<Self>) -> Result<Leases, Fault> {
-        Ok(Leases {
-            expected: Some(self.state()?.1.leases),
-            ..self.leases_in(i64::MIN..=i64::MAX)?
-        })
+        Ok(Leases { expected: Some(self.state()?.1.leases), ..self.leases_in(i64::MIN..=i64::MAX)? })
     }
 
     /// The leases with these `ids`, by id. Such a scan cannot detect a missing lease.
     pub(super) fn leases_in(self: &Arc<Self>, ids: RangeInclusive<i64>) -> Result<Leases, Fault> {
-        let range = self
-            .leases
-            .range_owned(ids)
-            .map_err(|error| fault(&self.file, error))?;
-        Ok(Leases {
-            tables: self.clone(),
-            range,
-            found: 0,
-            expected: None,
-        })
+        let range = self.leases.range_owned(ids).map_err(|error| fault(&self.file, error))?;
+        Ok(Leases { tables: self.clone(), range, found: 0, expected: None })
     }
 
     fn check_count(&self, what: &str, found: u64, expected: u64) -> Result<(), Fault> {
@@ -380,13 +361,7 @@ impl Rows {
             return Ok(None);
         }
         let stored = tables.stored(key.value(), value.value())?;
-        Self::decode(
-            tables,
-            &mut self.zeros,
-            Revision::from_bytes(*key.value()),
-            stored,
-        )
-        .map(Some)
+        Self::decode(tables, &mut self.zeros, Revision::from_bytes(*key.value()), stored).map(Some)
     }
 
     /// Decodes `stored`, unless `zeros` stand in for its record.
@@ -423,8 +398,7 @@ impl Leases {
     /// The next lease and its checkpoint; none behind the last one.
     pub(crate) fn next(&mut self) -> Result<Option<(LeaseRow, Option<i64>)>, Fault> {
         let Some(entry) = self.range.next() else {
-            self.tables
-                .check_count("leases", self.found, self.expected.unwrap_or(self.found))?;
+            self.tables.check_count("leases", self.found, self.expected.unwrap_or(self.found))?;
             return Ok(None);
         };
         let (id, value) = entry.map_err(|error| fault(&self.tables.file, error))?;

@@ -32,10 +32,7 @@ impl Replaced {
         if file.is_unlinked() {
             engine.file.make_disposable();
         }
-        Self {
-            file,
-            engine: Some(engine),
-        }
+        Self { file, engine: Some(engine) }
     }
 
     /// Takes over a file that no reader uses.

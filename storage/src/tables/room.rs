@@ -95,9 +95,7 @@ impl Tables {
     pub(super) fn begin_room_check(&self) -> Result<Option<RoomCheck>, Fault> {
         let check = RoomCheck::new(self)?;
         let page_bytes = PAGE_BYTES_PER_ROW_BYTE_MAX * row_bytes(&check.began, check.compresses);
-        let is_ample = self
-            .check_room(file_bytes(page_bytes, check.began.leases))
-            .is_ok();
+        let is_ample = self.check_room(file_bytes(page_bytes, check.began.leases)).is_ok();
         Ok((!is_ample).then_some(check))
     }
 
@@ -110,11 +108,8 @@ impl Tables {
         let page_bytes = row_bytes(&counts, self.encoding_state().compresses)
             .saturating_sub(counts.rows * TAG_BYTES as u64);
         let least = file_bytes(page_bytes, counts.leases);
-        let headroom = |space: DiskSpace| {
-            space
-                .free_bytes
-                .saturating_sub(least + space.rewrite_reserve_bytes())
-        };
+        let headroom =
+            |space: DiskSpace| space.free_bytes.saturating_sub(least + space.rewrite_reserve_bytes());
         Ok(self.space().map_or(0, headroom))
     }
 
@@ -168,28 +163,18 @@ mod tests {
     #[test]
     #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
     fn a_copy_has_the_predicted_size_whatever_the_size_of_its_rows() {
-        for (row_bytes, encrypts) in [
-            (60, false),
-            (1400, false),
-            (2020, true),
-            (2100, false),
-            (6200, false),
-            (200_000, true),
-        ] {
+        for (row_bytes, encrypts) in
+            [(60, false), (1400, false), (2020, true), (2100, false), (6200, false), (200_000, true)]
+        {
             let scratch = tempfile::tempdir().unwrap();
             let open = |compresses, keys| {
                 let disk = EncodedDisk::over(RealDisk::without_sync(), Encoding::new(compresses, keys));
                 Arc::new(Tables::open(disk, &scratch.path().join("db"), 1 << 20).unwrap())
             };
-            let row = Arc::new(Row {
-                kv: vec![7; row_bytes].into(),
-                ..Row::default()
-            });
+            let row = Arc::new(Row { kv: vec![7; row_bytes].into(), ..Row::default() });
             let rows = (2..).map(|main| (Revision::new(main, 0), Arc::clone(&row)));
-            let batch = WriteBatch {
-                rows: rows.take(DATA_BYTES / row_bytes).collect(),
-                ..WriteBatch::default()
-            };
+            let batch =
+                WriteBatch { rows: rows.take(DATA_BYTES / row_bytes).collect(), ..WriteBatch::default() };
             let compressed = open(true, Keyring::default());
             compressed.compress_at_any_level();
             compressed.write(&batch, true).unwrap();

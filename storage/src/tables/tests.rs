@@ -12,22 +12,13 @@ use crate::disk::os::RealDisk;
 use crate::testing::{DiskError, DiskOperation, FaultyDisk};
 
 fn row(value: usize, previous: Option<Revision>) -> Arc<Row> {
-    Arc::new(Row {
-        tombstone: false,
-        previous,
-        kv: Bytes::from(vec![7; value]),
-    })
+    Arc::new(Row { tombstone: false, previous, kv: Bytes::from(vec![7; value]) })
 }
 
 fn batch(from: u64, to: u64) -> WriteBatch {
     WriteBatch {
-        rows: (from..to)
-            .map(|main| (Revision::new(main, 0), row(main as usize % 50, None)))
-            .collect(),
-        meta: Meta {
-            revision: to - 1,
-            ..Meta::default()
-        },
+        rows: (from..to).map(|main| (Revision::new(main, 0), row(main as usize % 50, None))).collect(),
+        meta: Meta { revision: to - 1, ..Meta::default() },
         ..WriteBatch::default()
     }
 }
@@ -141,16 +132,10 @@ fn bytes_written_for(batch: &WriteBatch, cache_bytes: usize) -> u64 {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
 fn a_write_larger_than_the_cache_writes_its_pages_once() {
     let rows = (2..2_000).map(|main| (Revision::new(main, 0), row(16_000, None)));
-    let large = WriteBatch {
-        rows: rows.collect(),
-        ..batch(2_000, 2_001)
-    };
+    let large = WriteBatch { rows: rows.collect(), ..batch(2_000, 2_001) };
     let (little, much) = (4 << 20, 512 << 20);
     let (with_little, with_much) = (bytes_written_for(&large, little), bytes_written_for(&large, much));
-    assert!(
-        with_little < with_much * 11 / 10,
-        "{with_little} bytes, and {with_much} with all in memory"
-    );
+    assert!(with_little < with_much * 11 / 10, "{with_little} bytes, and {with_much} with all in memory");
 }
 
 /// What redb counts, by reading every page.
@@ -185,10 +170,7 @@ fn the_size_is_that_of_the_file_and_the_estimates_stay_within_the_pages_that_red
         for from in (2..count).step_by(500) {
             let rows = (from..from + 500).map(|main| (Revision::new(main, 0), row(value, None)));
             let rows = rows.collect();
-            let batch = WriteBatch {
-                rows,
-                ..WriteBatch::default()
-            };
+            let batch = WriteBatch { rows, ..WriteBatch::default() };
             tables.write(&batch, from % 3 == 0).unwrap();
         }
         check("appended");
@@ -224,17 +206,11 @@ fn large_rows_take_little_more_than_what_is_in_them() {
         let empty = counted(&tables);
         let number = 30_000_000 / value as u64;
         let rows = (2..2 + number).map(|main| (Revision::new(main, 0), row(value, None)));
-        let batch = WriteBatch {
-            rows: rows.collect(),
-            ..WriteBatch::default()
-        };
+        let batch = WriteBatch { rows: rows.collect(), ..WriteBatch::default() };
         tables.write(&batch, true).unwrap();
         let taken = counted(&tables) - empty;
         let held = value as u64 * number;
-        assert!(
-            taken < held / 100 * 106,
-            "rows of {value}: {held} bytes take {taken}"
-        );
+        assert!(taken < held / 100 * 106, "rows of {value}: {held} bytes take {taken}");
     }
 }
 
@@ -252,10 +228,7 @@ fn a_database_from_before_there_were_pieces_is_read_and_written() {
     let mut rows = all_rows(&tables);
     assert_eq!(rows.len(), 48);
     let large = row(20_000, None);
-    let batch = WriteBatch {
-        rows: vec![(Revision::new(50, 0), large.clone())],
-        ..WriteBatch::default()
-    };
+    let batch = WriteBatch { rows: vec![(Revision::new(50, 0), large.clone())], ..WriteBatch::default() };
     tables.write(&batch, false).unwrap();
     rows.push((Revision::new(50, 0), (*large).clone()));
     assert_eq!(all_rows(&tables), rows);
@@ -280,10 +253,7 @@ fn reading_from_a_revision_returns_as_much_as_asked_for_and_at_least_one_row() {
     let path = directory.path().join("db");
     let tables = Tables::open(Arc::new(RealDisk::new()), &path, 1 << 20).unwrap();
     let rows = (2..20).map(|main| (Revision::new(main, 0), row(100, None)));
-    let batch = WriteBatch {
-        rows: rows.collect(),
-        ..WriteBatch::default()
-    };
+    let batch = WriteBatch { rows: rows.collect(), ..WriteBatch::default() };
     tables.write(&batch, false).unwrap();
     let mains = |from, bytes| {
         let rows = tables.read_from(Revision::new(from, 0), bytes).unwrap();

@@ -31,11 +31,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(counts: Counts, encoder: Encoder) -> Self {
-        Self {
-            counts,
-            encoder,
-            packed: None,
-        }
+        Self { counts, encoder, packed: None }
     }
 
     /// Returns the stored form of `rows`, which are the next rows of the write in progress.
@@ -77,13 +73,8 @@ pub(super) fn write_batch(
     let mut only_appends = true;
     while let Some((first, rest)) = split_off(rows, engine.transaction_bytes) {
         // Mutant: a batch's first rows become durable before the applied position that covers them.
-        only_appends &= write_transaction(
-            engine,
-            first,
-            None,
-            ledger,
-            durable && mutant!("rows-before-position"),
-        )?;
+        only_appends &=
+            write_transaction(engine, first, None, ledger, durable && mutant!("rows-before-position"))?;
         rows = rest;
         advanced();
     }
@@ -108,11 +99,7 @@ fn split_off(rows: &[NewRow], bytes: usize) -> Option<(&[NewRow], &[NewRow])> {
 /// Returns about how many bytes of pages a row of `bytes` takes if it does not compress. A row of more than
 /// half a page shares its page with no similar one.
 fn page_share(bytes: usize) -> usize {
-    if bytes > PAGE_BYTES / 2 {
-        bytes.max(PAGE_BYTES)
-    } else {
-        bytes
-    }
+    if bytes > PAGE_BYTES / 2 { bytes.max(PAGE_BYTES) } else { bytes }
 }
 
 /// Commits one transaction of [`write_batch`]: `rows` and, in the last one, the other changes of `batch`.

@@ -157,9 +157,7 @@ impl State {
 
     pub(super) fn record(&mut self) {
         let copy = self.copy();
-        self.recorded.push(FaultyDisk {
-            state: Arc::new(Mutex::new(copy)),
-        });
+        self.recorded.push(FaultyDisk { state: Arc::new(Mutex::new(copy)) });
     }
 
     /// The same files and names, nothing locked, nothing planned.
@@ -183,11 +181,7 @@ impl State {
     }
 
     pub(super) fn file_mut(&mut self, id: u64) -> &mut FileState {
-        Arc::make_mut(
-            self.files
-                .get_mut(&id)
-                .expect("a file is kept while it has a handle"),
-        )
+        Arc::make_mut(self.files.get_mut(&id).expect("a file is kept while it has a handle"))
     }
 
     pub(super) fn change_names(&mut self, change: NameChange) {
@@ -201,11 +195,7 @@ impl State {
             return true;
         };
         let named: BTreeSet<u64> = self.names.values().copied().collect();
-        let used: u64 = named
-            .iter()
-            .filter(|file| **file != id)
-            .map(|file| self.file(*file).length())
-            .sum();
+        let used: u64 = named.iter().filter(|file| **file != id).map(|file| self.file(*file).length()).sum();
         length <= self.file(id).length() || used + length <= capacity
     }
 }

@@ -42,9 +42,7 @@ impl fmt::Debug for FaultyDisk {
 impl FaultyDisk {
     /// An empty disk on which nothing fails.
     pub fn new() -> Self {
-        Self {
-            state: Arc::default(),
-        }
+        Self { state: Arc::default() }
     }
 
     /// The disk after a power loss now: unsynced sectors, lengths and names may each be there or not, as
@@ -74,25 +72,16 @@ impl FaultyDisk {
             .filter(|(id, _)| named.contains(id))
             .map(|(id, file)| (*id, Arc::new(file.crash(&mut random))))
             .collect();
-        let left = State {
-            files,
-            durable_names: names.clone(),
-            names,
-            name_changes: Vec::new(),
-            ..state.copy()
-        };
-        Self {
-            state: Arc::new(Mutex::new(left)),
-        }
+        let left =
+            State { files, durable_names: names.clone(), names, name_changes: Vec::new(), ..state.copy() };
+        Self { state: Arc::new(Mutex::new(left)) }
     }
 
     /// The disk after the process was killed now: nothing is lost, nothing is locked, what was not synced
     /// still may be lost by a later crash. This disk does not change.
     #[must_use]
     pub fn restart(&self) -> Self {
-        Self {
-            state: Arc::new(Mutex::new(self.state.lock().copy())),
-        }
+        Self { state: Arc::new(Mutex::new(self.state.lock().copy())) }
     }
 
     /// Calls so far that change the disk, over the whole history of this disk and those it was made from.
@@ -119,11 +108,7 @@ impl FaultyDisk {
     /// that one: later calls succeed. A failing write leaves its first half; a failing sync loses what it
     /// should write.
     pub fn fail_nth(&self, nth: u64, only: Option<DiskOperation>, error: DiskError) {
-        self.state.lock().failure = Some(Failure {
-            at: nth.max(1),
-            only,
-            error,
-        });
+        self.state.lock().failure = Some(Failure { at: nth.max(1), only, error });
     }
 
     /// Whether a failure that was asked for is still to come.
@@ -157,9 +142,7 @@ impl FaultyDisk {
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let state = self.state.lock();
         let named = state.names.iter();
-        named
-            .map(|(path, id)| (path.clone(), state.file(*id).length()))
-            .collect()
+        named.map(|(path, id)| (path.clone(), state.file(*id).length())).collect()
     }
 
     /// The bytes of a file as a read sees them; `None` when there is no such file.
@@ -208,9 +191,7 @@ impl Disk for FaultyDisk {
         let id = match state.names.get(path) {
             Some(id) => *id,
             None if create => {
-                let parent_is_there = path
-                    .parent()
-                    .is_some_and(|parent| state.directories.contains(parent));
+                let parent_is_there = path.parent().is_some_and(|parent| state.directories.contains(parent));
                 if !parent_is_there {
                     return Err(io::ErrorKind::NotFound.into());
                 }
@@ -225,11 +206,7 @@ impl Disk for FaultyDisk {
             }
             None => return Err(io::ErrorKind::NotFound.into()),
         };
-        Ok(Arc::new(FaultyFile {
-            disk: self.clone(),
-            id,
-            has_lock: AtomicBool::new(false),
-        }))
+        Ok(Arc::new(FaultyFile { disk: self.clone(), id, has_lock: AtomicBool::new(false) }))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
@@ -284,9 +261,8 @@ impl Disk for FaultyDisk {
         if let Some(error) = state.begin(DiskOperation::SyncDirectory) {
             return Err(error.to_io());
         }
-        let (synced, left) = std::mem::take(&mut state.name_changes)
-            .into_iter()
-            .partition(|change| change.is_in(directory));
+        let (synced, left) =
+            std::mem::take(&mut state.name_changes).into_iter().partition(|change| change.is_in(directory));
         state.name_changes = left;
         let synced: Vec<NameChange> = synced;
         for change in synced {
@@ -311,9 +287,7 @@ struct FaultyFile {
 
 impl fmt::Debug for FaultyFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FaultyFile")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
+        f.debug_struct("FaultyFile").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
@@ -334,9 +308,7 @@ impl DiskFile for FaultyFile {
             let seed = state.page_cache_seed.ok_or(io::ErrorKind::Unsupported)?;
             // The result depends on no earlier read, so the order of concurrent reads cannot change a run.
             let mix = |mut random: Random, part: u64| Random::new(random.number() ^ part);
-            [self.id, offset, state.operations]
-                .into_iter()
-                .fold(Random::new(seed), mix)
+            [self.id, offset, state.operations].into_iter().fold(Random::new(seed), mix)
         };
         let is_cached = !random.chance(1, 4) && self.read_exact_at(buffer, offset).is_ok();
         if !is_cached {

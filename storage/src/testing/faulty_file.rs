@@ -74,11 +74,9 @@ impl FileState {
         if offset + buffer.len() as u64 > self.cached.length {
             return false;
         }
-        for_each_sector(offset, buffer.len(), |place, within, range| {
-            match self.cached.sector(place) {
-                Some(sector) => buffer[range.clone()].copy_from_slice(&sector[within..within + range.len()]),
-                None => buffer[range].fill(0),
-            }
+        for_each_sector(offset, buffer.len(), |place, within, range| match self.cached.sector(place) {
+            Some(sector) => buffer[range.clone()].copy_from_slice(&sector[within..within + range.len()]),
+            None => buffer[range].fill(0),
         });
         true
     }
@@ -88,10 +86,7 @@ impl FileState {
             self.set_length(offset + data.len() as u64);
         }
         for_each_sector(offset, data.len(), |place, within, range| {
-            let mut sector = self
-                .cached
-                .sector(place)
-                .map_or([0; SECTOR_BYTES], |sector| *sector);
+            let mut sector = self.cached.sector(place).map_or([0; SECTOR_BYTES], |sector| *sector);
             sector[within..within + range.len()].copy_from_slice(&data[range]);
             let zeros = sector.iter().all(|byte| *byte == 0);
             let sector = (!zeros).then(|| Arc::new(sector));
@@ -144,11 +139,7 @@ impl FileState {
         if lengths > 0 && random.chance(1, 2) {
             // The lengths between are as possible as the last one, but the last one is what most crashes
             // leave.
-            let place = if random.chance(3, 4) {
-                lengths - 1
-            } else {
-                random.place(lengths)
-            };
+            let place = if random.chance(3, 4) { lengths - 1 } else { random.place(lengths) };
             left.set_length(self.lengths[place]);
         }
         let end = index(left.length.div_ceil(SECTOR_BYTES as u64));
@@ -169,11 +160,7 @@ impl FileState {
         }
         let length = left.length;
         left.set_length(length);
-        Self {
-            cached: left.clone(),
-            durable: left,
-            ..Self::default()
-        }
+        Self { cached: left.clone(), durable: left, ..Self::default() }
     }
 
     /// The first sectors that are not zeros, from the one on in which `from` is.
@@ -181,9 +168,7 @@ impl FileState {
         let first = index(from / SECTOR_BYTES as u64);
         let sectors = self.cached.sectors.get(first..)?;
         let start = first + sectors.iter().position(Option::is_some)?;
-        let taken = self.cached.sectors[start..]
-            .iter()
-            .take_while(|sector| sector.is_some());
+        let taken = self.cached.sectors[start..].iter().take_while(|sector| sector.is_some());
         let end = start + taken.count();
         Some((start * SECTOR_BYTES) as u64..(end * SECTOR_BYTES) as u64)
     }

@@ -30,13 +30,7 @@ fn what_was_synced_survives_every_crash_and_what_was_not_may_go() {
         assert_eq!(bytes, disk.crash(seed).bytes(path).unwrap());
         seen.insert((bytes[1024], bytes[1535], bytes[1536], bytes[2047]));
     }
-    for sectors in [
-        (1, 1, 1, 1),
-        (2, 2, 2, 2),
-        (1, 1, 2, 2),
-        (2, 2, 1, 1),
-        (2, 1, 1, 1),
-    ] {
+    for sectors in [(1, 1, 1, 1), (2, 2, 2, 2), (1, 1, 2, 2), (2, 2, 1, 1), (2, 1, 1, 1)] {
         assert!(seen.contains(&sectors), "{sectors:?} of {seen:?}");
     }
 }
@@ -49,14 +43,10 @@ fn names_are_lost_unless_their_directory_was_synced() {
     file.sync().unwrap();
     let names = |disk: &FaultyDisk| {
         let seeds = 0..50;
-        seeds
-            .map(|seed| disk.crash(seed).list(Path::new("/d")).unwrap())
-            .collect::<BTreeSet<_>>()
+        seeds.map(|seed| disk.crash(seed).list(Path::new("/d")).unwrap()).collect::<BTreeSet<_>>()
     };
     let lists = |lists: &[&[&str]]| {
-        let owned = lists
-            .iter()
-            .map(|list| list.iter().map(ToString::to_string).collect());
+        let owned = lists.iter().map(|list| list.iter().map(ToString::to_string).collect());
         owned.collect::<BTreeSet<Vec<String>>>()
     };
     assert_eq!(names(&disk), lists(&[&[], &["a"]]));
@@ -137,10 +127,6 @@ fn recording_keeps_the_disk_as_it_was() {
     let points = disk.take_recorded();
     assert_eq!(points.len(), 2);
     disk.sync_directory(Path::new("/d")).unwrap();
-    assert!(
-        points
-            .iter()
-            .all(|point| point.bytes(Path::new("/d/f")).unwrap() == b"one")
-    );
+    assert!(points.iter().all(|point| point.bytes(Path::new("/d/f")).unwrap() == b"one"));
     assert_eq!((points[0].operations(), points[1].operations()), (2, 3));
 }

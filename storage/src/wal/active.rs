@@ -67,13 +67,9 @@ impl Active {
             .file
             .write_all_at(writer.bytes().0, 0)
             .map_err(|error| Fault::io("write", &spare.path, error))?;
-        spare
-            .file
-            .sync()
-            .map_err(|error| Fault::io("sync", &spare.path, error))?;
+        spare.file.sync().map_err(|error| Fault::io("sync", &spare.path, error))?;
         let path = Name::segment(&options.directory, header.number);
-        disk.rename(&spare.path, &path)
-            .map_err(|error| Fault::io("rename", &spare.path, error))?;
+        disk.rename(&spare.path, &path).map_err(|error| Fault::io("rename", &spare.path, error))?;
         // Mutant: the directory is not synced, so a crash can lose the name of a new segment.
         if !mutant!("no-directory-fsync") {
             disk.sync_directory(&options.directory)
@@ -88,12 +84,7 @@ impl Active {
             file: spare.file,
             key: disk.encoding().keys.active().cloned(),
         };
-        Ok(Self::resume(Resume {
-            segment: Arc::new(segment),
-            sectors: header.sectors,
-            end,
-            crc,
-        }))
+        Ok(Self::resume(Resume { segment: Arc::new(segment), sectors: header.sectors, end, crc }))
     }
 
     /// Continues a segment that is durable up to `resume.end`.
@@ -113,11 +104,7 @@ impl Active {
 
     /// Whether a record of `record_bytes`, header included, still fits.
     pub(super) fn fits(&self, record_bytes: usize) -> bool {
-        let at = if self.group_open {
-            self.end
-        } else {
-            sector_start(self.next_sector) + GROUP_BYTES
-        };
+        let at = if self.group_open { self.end } else { sector_start(self.next_sector) + GROUP_BYTES };
         at + record_bytes as u64 <= sector_start(self.sectors)
     }
 

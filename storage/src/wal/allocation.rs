@@ -61,14 +61,8 @@ impl Allocation {
                 None => Ok(Unfilled { spare, filled: 0 }),
             }
         };
-        let thread = std::thread::Builder::new()
-            .name("kelson-allocate".to_owned())
-            .spawn(run);
-        Some(Self {
-            thread: Some(thread.ok()?),
-            fills: Some(sender),
-            bytes,
-        })
+        let thread = std::thread::Builder::new().name("kelson-allocate".to_owned()).spawn(run);
+        Some(Self { thread: Some(thread.ok()?), fills: Some(sender), bytes })
     }
 
     /// Whether [`Allocation::wait`] would return immediately.
@@ -85,9 +79,7 @@ impl Allocation {
     pub(super) fn wait(mut self) -> Result<Unfilled, Fault> {
         self.hurry();
         let thread = self.thread.take().expect("only this call takes it");
-        thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
 
@@ -135,8 +127,7 @@ pub(super) fn make_ready(disk: &dyn Disk, spare: &mut Spare, path: PathBuf) -> R
     }
     spare.path = path;
     let directory = spare.path.parent().expect("a spare is in the log's directory");
-    disk.sync_directory(directory)
-        .map_err(|error| Fault::io("sync", directory, error))?;
+    disk.sync_directory(directory).map_err(|error| Fault::io("sync", directory, error))?;
     Ok(true)
 }
 
@@ -153,9 +144,7 @@ pub(super) fn write_zeros(spare: &Spare, from: u64, to: u64) -> io::Result<()> {
 
 /// Creates a file at `path`, allocates `bytes` for it, and makes its length durable.
 pub(super) fn allocate(disk: &dyn Disk, path: PathBuf, bytes: u64) -> Result<Spare, Fault> {
-    let file = disk
-        .open(&path, true)
-        .map_err(|error| Fault::io("create", &path, error))?;
+    let file = disk.open(&path, true).map_err(|error| Fault::io("create", &path, error))?;
     if let Err(error) = file.allocate(bytes).and_then(|()| file.sync()) {
         remove(disk, &path)?;
         return Err(Fault::io("allocate space for", &path, error));
@@ -279,10 +268,7 @@ mod tests {
                 wal.spares.collect_allocation().unwrap();
                 std::thread::yield_now();
             }
-            assert_eq!(
-                disk.disk.bytes_written() - before,
-                u64::from(is_filled) * SEGMENT_BYTES
-            );
+            assert_eq!(disk.disk.bytes_written() - before, u64::from(is_filled) * SEGMENT_BYTES);
             let ready = usize::from(is_filled);
             assert_eq!(wal.spare_segments(), ready);
             drop(wal);

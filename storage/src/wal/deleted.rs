@@ -68,9 +68,7 @@ impl Wal {
         }
         for number in before_gap {
             let path = Name::segment(&self.options.directory, *number);
-            self.disk
-                .remove(&path)
-                .map_err(|error| Fault::io("remove", &path, error))?;
+            self.disk.remove(&path).map_err(|error| Fault::io("remove", &path, error))?;
         }
         self.sync_directory()
     }
@@ -133,16 +131,9 @@ mod tests {
             assert_eq!(recovered.vote.as_deref(), Some(&b"vote"[..]));
             let expected =
                 Vec::from_iter((covered_at + 1..ENTRIES).map(|index| entry(1, index, ENTRY_BYTES)));
-            assert_eq!(
-                wal.reader().read(covered_at + 1, ENTRIES, usize::MAX).unwrap(),
-                expected
-            );
+            assert_eq!(wal.reader().read(covered_at + 1, ENTRIES, usize::MAX).unwrap(), expected);
             drop(wal);
-            assert_eq!(
-                open(directory, false).unwrap().1,
-                recovered,
-                "the purge is durable"
-            );
+            assert_eq!(open(directory, false).unwrap().1, recovered, "the purge is durable");
         }
     }
 
@@ -164,12 +155,9 @@ mod tests {
         let mut wal = filled(directory);
         while wal.tidy().unwrap() {}
         let files = fs::read_dir(options(directory).directory).unwrap();
-        let spares = files.map(Result::unwrap).filter(|file| {
-            matches!(
-                Name::parse(file.file_name().to_str().unwrap()),
-                Some(Name::Spare(_))
-            )
-        });
+        let spares = files
+            .map(Result::unwrap)
+            .filter(|file| matches!(Name::parse(file.file_name().to_str().unwrap()), Some(Name::Spare(_))));
         let spares = Vec::from_iter(spares.map(|file| file.path()));
         assert!(!spares.is_empty());
         spares.iter().try_for_each(fs::remove_file).unwrap();

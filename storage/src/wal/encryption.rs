@@ -18,12 +18,7 @@ pub(super) fn seal(key: Option<&Key>, entry: &WalEntry) -> WalEntry {
     let mut payload = Vec::with_capacity(entry.payload.len() + TAG_BYTES);
     payload.extend_from_slice(&entry.payload);
     let position = entry.position;
-    key.seal(
-        Purpose::LogEntry,
-        nonce(position),
-        &position.term.to_be_bytes(),
-        &mut payload,
-    );
+    key.seal(Purpose::LogEntry, nonce(position), &position.term.to_be_bytes(), &mut payload);
     let payload = payload.into();
     WalEntry { position, payload }
 }
@@ -34,14 +29,7 @@ pub(super) fn open(key: Option<&Key>, stored: WalEntry) -> Option<WalEntry> {
         return Some(stored);
     };
     let (position, sealed) = (stored.position, stored.payload.to_vec());
-    let payload = key
-        .open(
-            Purpose::LogEntry,
-            nonce(position),
-            &position.term.to_be_bytes(),
-            sealed,
-        )?
-        .into();
+    let payload = key.open(Purpose::LogEntry, nonce(position), &position.term.to_be_bytes(), sealed)?.into();
     Some(WalEntry { position, payload })
 }
 
@@ -57,10 +45,7 @@ impl Wal {
 
     /// Returns the number of the newest stale segment.
     pub(super) fn newest_stale(&self) -> Option<u64> {
-        let newest = self
-            .closed
-            .iter()
-            .rfind(|closed| self.is_stale(&closed.segment))?;
+        let newest = self.closed.iter().rfind(|closed| self.is_stale(&closed.segment))?;
         // Mutant: the segments of an earlier key count as gone while they still hold its entries.
         if mutant!("old-key-released-early") {
             return None;
@@ -100,37 +85,19 @@ mod tests {
     const SECRET: &[u8] = b"correct-horse-battery";
 
     fn open_log(disk: &FaultyDisk, secrets: &[u8], encrypts: bool) -> Result<Wal, Fault> {
-        let keys = Keyring::new(
-            &Vec::from_iter(secrets.iter().map(|byte| [*byte; KEY_BYTES])),
-            encrypts,
-        );
-        let options = WalOptions {
-            directory: "/wal".into(),
-            cluster_id: 1,
-            member_id: 2,
-            segment_bytes: 8192,
-        };
-        Ok(Wal::open(
-            EncodedDisk::over(disk.clone(), Encoding::new(true, keys)),
-            options,
-            true,
-        )?
-        .0)
+        let keys = Keyring::new(&Vec::from_iter(secrets.iter().map(|byte| [*byte; KEY_BYTES])), encrypts);
+        let options =
+            WalOptions { directory: "/wal".into(), cluster_id: 1, member_id: 2, segment_bytes: 8192 };
+        Ok(Wal::open(EncodedDisk::over(disk.clone(), Encoding::new(true, keys)), options, true)?.0)
     }
 
     fn entry(index: u64) -> WalEntry {
-        WalEntry {
-            position: LogPosition { term: 1, index },
-            payload: SECRET.repeat(40).into(),
-        }
+        WalEntry { position: LogPosition { term: 1, index }, payload: SECRET.repeat(40).into() }
     }
 
     fn has_secret(disk: &FaultyDisk) -> bool {
         let has = |(path, _): &(PathBuf, u64)| {
-            disk.bytes(path)
-                .unwrap()
-                .windows(SECRET.len())
-                .any(|part| part == SECRET)
+            disk.bytes(path).unwrap().windows(SECRET.len()).any(|part| part == SECRET)
         };
         disk.files().iter().any(has)
     }
@@ -143,12 +110,8 @@ mod tests {
     #[test]
     fn after_each_change_of_key_a_purge_leaves_no_file_of_the_old_one_whenever_a_crash_comes() {
         let disk = FaultyDisk::new();
-        let changes = [
-            (&[][..], false, &[][..]),
-            (&[1], true, &[1]),
-            (&[2, 1], true, &[2]),
-            (&[2], false, &[]),
-        ];
+        let changes =
+            [(&[][..], false, &[][..]), (&[1], true, &[1]), (&[2, 1], true, &[2]), (&[2], false, &[])];
         for (first, (during, encrypts, after)) in (0..).step_by(40).zip(changes) {
             disk.record(Recording::All);
             let mut wal = open_log(&disk, during, encrypts).unwrap();
@@ -173,10 +136,7 @@ mod tests {
             }
             drop(wal);
             assert_eq!(
-                matches!(
-                    open_log(&disk.restart(), &[9], true),
-                    Err(Fault::MissingKey { .. })
-                ),
+                matches!(open_log(&disk.restart(), &[9], true), Err(Fault::MissingKey { .. })),
                 encrypts
             );
             assert_holds(&open_log(&disk, after, true).unwrap(), first + 20..first + 40);
@@ -215,16 +175,7 @@ mod tests {
         assert_eq!(open(key, sealed.clone()), Some(entry(4)));
         for (term, index) in [(1, 5), (2, 4), (1 + (1 << 32), 4)] {
             let position = LogPosition { term, index };
-            assert_eq!(
-                open(
-                    key,
-                    WalEntry {
-                        position,
-                        ..sealed.clone()
-                    }
-                ),
-                None
-            );
+            assert_eq!(open(key, WalEntry { position, ..sealed.clone() }), None);
         }
     }
 }

@@ -24,38 +24,25 @@ impl Growth {
     /// Returns a policy in which every segment has `bytes`.
     pub(super) fn fixed(bytes: u64) -> Self {
         let bytes = rounded(bytes);
-        Self {
-            min_bytes: bytes,
-            max_bytes: bytes,
-        }
+        Self { min_bytes: bytes, max_bytes: bytes }
     }
 
     /// Returns a policy in which segments grow from `bytes / 8` to `bytes`.
     pub(super) fn up_to(bytes: u64) -> Self {
-        Self {
-            min_bytes: rounded(bytes >> DOUBLINGS),
-            max_bytes: rounded(bytes),
-        }
+        Self { min_bytes: rounded(bytes >> DOUBLINGS), max_bytes: rounded(bytes) }
     }
 
     /// Returns this policy for a log whose files may take `limit_bytes` together. A segment then has at most
     /// an eighth of that, but no less than an eighth of its usual minimum.
     pub(super) fn within(self, limit_bytes: u64) -> Self {
         let fitting = 1 << (limit_bytes / 8).checked_ilog2().unwrap_or(0);
-        let max_bytes = rounded(self.min_bytes >> DOUBLINGS)
-            .max(fitting)
-            .min(self.max_bytes);
-        Self {
-            min_bytes: self.min_bytes.min(max_bytes),
-            max_bytes,
-        }
+        let max_bytes = rounded(self.min_bytes >> DOUBLINGS).max(fitting).min(self.max_bytes);
+        Self { min_bytes: self.min_bytes.min(max_bytes), max_bytes }
     }
 
     /// Returns the size of a new segment for a log of `log_bytes`.
     pub(super) fn next(self, log_bytes: u64) -> u64 {
-        let doublings = (log_bytes / SEGMENTS_MIN / self.min_bytes)
-            .checked_ilog2()
-            .unwrap_or(0);
+        let doublings = (log_bytes / SEGMENTS_MIN / self.min_bytes).checked_ilog2().unwrap_or(0);
         (self.min_bytes << doublings.min(DOUBLINGS)).min(self.max_bytes)
     }
 

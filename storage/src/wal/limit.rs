@@ -63,8 +63,7 @@ impl Wal {
         for name in names.map_err(|error| Fault::io("list", directory, error))? {
             if matches!(Name::parse(&name), Some(Name::Spare(_) | Name::Unfinished)) {
                 let path = directory.join(name);
-                disk.remove(&path)
-                    .map_err(|error| Fault::io("remove", &path, error))?;
+                disk.remove(&path).map_err(|error| Fault::io("remove", &path, error))?;
             }
         }
         Ok(())

@@ -167,10 +167,7 @@ pub struct Wal {
 impl Wal {
     /// Returns a reader of the flushed entries.
     pub fn reader(&self) -> WalReader {
-        WalReader {
-            table: Arc::clone(&self.table),
-            replaying: Arc::default(),
-        }
+        WalReader { table: Arc::clone(&self.table), replaying: Arc::default() }
     }
 
     /// Allocates later spares on another thread, so that an append waits for one only if none is left. The
@@ -195,11 +192,7 @@ impl Wal {
     /// When the index does not follow, or the payload is above 1 GiB.
     pub fn append(&mut self, entry: &WalEntry) -> Result<(), Fault> {
         self.check_not_failed()?;
-        assert_eq!(
-            entry.position.index,
-            next_index(self.last),
-            "entries are appended without gaps"
-        );
+        assert_eq!(entry.position.index, next_index(self.last), "entries are appended without gaps");
         self.last = Some(entry.position);
         self.buffer(Operation::Entry(encryption::seal(self.key.as_deref(), entry)));
         Ok(())
@@ -372,10 +365,7 @@ impl Wal {
 
     fn buffer(&mut self, operation: Operation) {
         let bytes = operation.record_bytes();
-        assert!(
-            bytes <= PAYLOAD_BYTES_MAX,
-            "a record of {bytes} bytes is above the limit"
-        );
+        assert!(bytes <= PAYLOAD_BYTES_MAX, "a record of {bytes} bytes is above the limit");
         self.pending_bytes += bytes;
         self.pending.push(operation);
     }
@@ -453,11 +443,7 @@ impl Wal {
                 table.push(location);
             }
         }
-        assert_eq!(
-            table.last(),
-            self.last_written,
-            "truncations keep positions that are in the log"
-        );
+        assert_eq!(table.last(), self.last_written, "truncations keep positions that are in the log");
     }
 
     /// Closes the active segment and starts the next one, large enough for a record of `record_bytes`.
@@ -487,11 +473,7 @@ impl Wal {
         self.table.lock().segments.insert(segment.number, segment);
         let full = std::mem::replace(&mut self.active, next);
         debug_assert!(full.is_synced(), "a segment was closed without an fsync");
-        self.closed.push_back(Closed {
-            bytes: full.bytes(),
-            segment: full.segment,
-            last: header.base,
-        });
+        self.closed.push_back(Closed { bytes: full.bytes(), segment: full.segment, last: header.base });
         Ok(())
     }
 
@@ -530,22 +512,13 @@ impl Wal {
     /// order and durably, so that the remaining ones never have a gap.
     fn release_one(&mut self) -> Result<(), Fault> {
         self.spares.set_log_bytes(self.free_and_live_bytes().1);
-        if self
-            .closed
-            .front()
-            .is_some_and(|front| self.is_stale(&front.segment))
-            && self.front_is_free()
-        {
+        if self.closed.front().is_some_and(|front| self.is_stale(&front.segment)) && self.front_is_free() {
             return self.retire_front();
         }
         if !self.spares.is_short() || !self.front_is_free() {
             return Ok(());
         }
-        if !self
-            .closed
-            .front()
-            .is_some_and(|front| self.spares.can_use(front.bytes))
-        {
+        if !self.closed.front().is_some_and(|front| self.spares.can_use(front.bytes)) {
             return self.retire_front();
         }
         let path = self.spares.new_path();
@@ -585,22 +558,14 @@ impl Wal {
         // segment's name with other content.
         self.sync_directory()?;
         if front.segment.file.is_missing_from(&path) {
-            self.disk
-                .remove(&path)
-                .map_err(|error| Fault::io("remove", &path, error))?;
+            self.disk.remove(&path).map_err(|error| Fault::io("remove", &path, error))?;
             return self.sync_directory().map(|()| None);
         }
-        Ok(Some(Spare {
-            file: Arc::clone(&front.segment.file),
-            path,
-            bytes: front.bytes,
-        }))
+        Ok(Some(Spare { file: Arc::clone(&front.segment.file), path, bytes: front.bytes }))
     }
 
     fn sync_directory(&self) -> Result<(), Fault> {
         let directory = &self.options.directory;
-        self.disk
-            .sync_directory(directory)
-            .map_err(|error| Fault::io("sync", directory, error))
+        self.disk.sync_directory(directory).map_err(|error| Fault::io("sync", directory, error))
     }
 }

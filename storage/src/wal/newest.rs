@@ -37,9 +37,8 @@ pub(super) fn record(disk: &dyn Disk, options: &WalOptions, number: u64) -> Resu
     let replace = || -> io::Result<()> {
         let names = disk.list(directory)?.into_iter();
         let records = names.filter(|name| matches!(Name::parse(name), Some(Name::Newest { .. })));
-        let (current, mut earlier): (Vec<_>, Vec<_>) = records
-            .map(|name| directory.join(name))
-            .partition(|record| *record == path);
+        let (current, mut earlier): (Vec<_>, Vec<_>) =
+            records.map(|name| directory.join(name)).partition(|record| *record == path);
         if current.is_empty() {
             match earlier.pop() {
                 Some(previous) => disk.rename(&previous, &path)?,
@@ -98,9 +97,7 @@ mod tests {
         for lost in [newest, newest - 1] {
             fs::rename(segment(directory, lost), aside(lost)).unwrap();
             assert!(names_newest(open(directory, true).err()));
-            assert!(names_newest(
-                Wal::open_behind(disk.clone(), options.clone(), at(1, 0)).err()
-            ));
+            assert!(names_newest(Wal::open_behind(disk.clone(), options.clone(), at(1, 0)).err()));
             let salvaged = Salvaged::read(&*disk, &options.directory, None, Some(at(1, 0)), 0).unwrap();
             assert!(!salvaged.reader.read(1, u64::MAX, usize::MAX).unwrap().is_empty());
             assert!(names_newest(salvaged.loss));

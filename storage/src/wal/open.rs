@@ -85,16 +85,12 @@ impl Wal {
         }
         let found = disk.try_exists(&directory);
         if !found.map_err(|error| Fault::io("look up", &directory, error))? {
-            disk.create_directory(&directory)
-                .map_err(|error| Fault::io("create", &directory, error))?;
+            disk.create_directory(&directory).map_err(|error| Fault::io("create", &directory, error))?;
         }
         let lock = lock(&*disk, &directory)?;
-        let names = disk
-            .list(&directory)
-            .map_err(|error| Fault::io("list", &directory, error))?;
+        let names = disk.list(&directory).map_err(|error| Fault::io("list", &directory, error))?;
         // The listed names may exist only in the kernel's cache. Make them durable before relying on them.
-        disk.sync_directory(&directory)
-            .map_err(|error| Fault::io("sync", &directory, error))?;
+        disk.sync_directory(&directory).map_err(|error| Fault::io("sync", &directory, error))?;
         let numbers = recovery::segment_numbers(&names);
         if numbers.is_empty() {
             return Self::create(disk, options, growth, lock, &names);
@@ -188,23 +184,12 @@ impl Wal {
             .and_then(|()| recovery::replay(&*disk, &options, numbers, scope));
         let replay = replay.map_err(recovery::with_remedy)?;
         let log_bytes = replay.closed.iter().map(|closed| closed.bytes).sum();
-        let spares = Spares::open(
-            Arc::clone(&disk),
-            &options,
-            growth,
-            names,
-            replay.generation,
-            log_bytes,
-        )?;
+        let spares = Spares::open(Arc::clone(&disk), &options, growth, names, replay.generation, log_bytes)?;
         newest::record(&*disk, &options, replay.last.segment.number)?;
         let last = replay.table.last();
         let recovered = Recovered {
             // Mutant: the vote is lost on restart, so the member may vote twice in one term.
-            vote: if mutant!("vote-lost-on-restart") {
-                None
-            } else {
-                replay.state.vote.clone()
-            },
+            vote: if mutant!("vote-lost-on-restart") { None } else { replay.state.vote.clone() },
             committed: replay.state.committed,
             purged: replay.state.purged,
             last,
@@ -245,9 +230,7 @@ impl Wal {
 /// Takes the lock of a log's directory, held until the file closes.
 pub(super) fn lock(disk: &dyn Disk, directory: &Path) -> Result<Arc<dyn DiskFile>, Fault> {
     let path = directory.join(Name::LOCK);
-    let file = disk
-        .open(&path, true)
-        .map_err(|error| Fault::io("create", &path, error))?;
+    let file = disk.open(&path, true).map_err(|error| Fault::io("create", &path, error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(Fault::Unusable {

@@ -53,10 +53,7 @@ pub(super) struct Table {
 impl Table {
     /// An empty table whose next entry follows `before`.
     pub(super) fn starting_after(before: Option<LogPosition>) -> Self {
-        Self {
-            before,
-            ..Self::default()
-        }
+        Self { before, ..Self::default() }
     }
 
     /// Index of the first entry, or of the next one if there is none.
@@ -72,10 +69,9 @@ impl Table {
     /// Position of the newest entry, or of the one before the first if there is none.
     pub(super) fn last(&self) -> Option<LogPosition> {
         match self.entries.back() {
-            Some(entry) => Some(LogPosition {
-                term: entry.term,
-                index: self.first() + self.entries.len() as u64 - 1,
-            }),
+            Some(entry) => {
+                Some(LogPosition { term: entry.term, index: self.first() + self.entries.len() as u64 - 1 })
+            }
             None => self.before,
         }
     }
@@ -109,9 +105,7 @@ impl Table {
         let skipped = index.saturating_add(1).saturating_sub(self.first());
         let (mut place, mut bytes) = (usize::try_from(skipped).unwrap_or(usize::MAX), 0);
         while let Some(first) = self.entries.get(place) {
-            place = self
-                .entries
-                .partition_point(|entry| entry.segment <= first.segment);
+            place = self.entries.partition_point(|entry| entry.segment <= first.segment);
             bytes += self.entries[place - 1].end() - first.offset;
         }
         bytes
@@ -222,9 +216,7 @@ impl WalReader {
         let runs = loop {
             match self.runs(from, to_exclusive, max_bytes) {
                 Ok(runs) => break runs,
-                Err(unread) => self
-                    .locate_entries(unread)
-                    .map_err(super::recovery::with_remedy)?,
+                Err(unread) => self.locate_entries(unread).map_err(super::recovery::with_remedy)?,
             }
         };
         let mut entries = Vec::with_capacity(runs.iter().map(|run| run.entries.len()).sum());
@@ -257,10 +249,7 @@ impl WalReader {
         let table = self.table.lock();
         let (mut ends, mut count) = (Vec::new(), 0);
         while let Some(&Location { term, .. }) = table.entries.get(count) {
-            count = table
-                .entries
-                .partition_point(|entry| entry.term <= term)
-                .max(count + 1);
+            count = table.entries.partition_point(|entry| entry.term <= term).max(count + 1);
             let index = table.first() + count as u64 - 1;
             ends.push(LogPosition { term, index });
         }
@@ -302,10 +291,7 @@ impl Run {
         self.entries.last().is_some_and(|(_, last)| {
             // After a truncation, the next entry can be at a lower offset than the previous one.
             self.segment.number == location.segment
-                && location
-                    .offset
-                    .checked_sub(last.end())
-                    .is_some_and(|gap| gap <= GAP_BYTES_MAX)
+                && location.offset.checked_sub(last.end()).is_some_and(|gap| gap <= GAP_BYTES_MAX)
         })
     }
 
@@ -313,37 +299,24 @@ impl Run {
         let (Some((_, first)), Some((_, last))) = (self.entries.first(), self.entries.last()) else {
             return Ok(());
         };
-        let Segment {
-            file,
-            path,
-            identity,
-            key,
-            ..
-        } = &*self.segment;
+        let Segment { file, path, identity, key, .. } = &*self.segment;
         let sector = sector_of(first.offset);
         let sectors = Sectors::load(&**file, sector, next_sector(last.end()) - sector)
             .map_err(|error| Fault::io("read", path, error))?;
         for (index, location) in &self.entries {
-            let expected = LogPosition {
-                term: location.term,
-                index: *index,
-            };
+            let expected = LogPosition { term: location.term, index: *index };
             let what = match super::record::read(&sectors, *identity, location.offset, None) {
-                Found::Record {
-                    content: Content::Entry(position),
-                    payload_bytes,
-                    ..
-                } if position == expected && payload_bytes == location.payload_bytes as usize => continue,
+                Found::Record { content: Content::Entry(position), payload_bytes, .. }
+                    if position == expected && payload_bytes == location.payload_bytes as usize =>
+                {
+                    continue;
+                }
                 Found::Corrupt(what) => what,
                 Found::Record { .. } | Found::EndOfGroup(_) | Found::Unwritten => {
                     "the expected entry is not at its recorded offset"
                 }
             };
-            return Err(Fault::damaged(
-                path,
-                super::sector::file_offset(location.offset),
-                what,
-            ));
+            return Err(Fault::damaged(path, super::sector::file_offset(location.offset), what));
         }
         let start = sectors.data_start();
         let data = Bytes::from(sectors.into_data());
@@ -351,10 +324,7 @@ impl Run {
             let place = |offset: u64| usize::try_from(offset - start).expect("was read into memory");
             let from = place(location.offset) + HEADER_BYTES + ENTRY_HEAD_BYTES;
             let stored = WalEntry {
-                position: LogPosition {
-                    term: location.term,
-                    index: *index,
-                },
+                position: LogPosition { term: location.term, index: *index },
                 payload: data.slice(from..place(location.end())),
             };
             let offset = super::sector::file_offset(location.offset);

@@ -154,9 +154,7 @@ impl Content {
         let position = || payload.try_into().ok().map(decode_position);
         let number = || payload.try_into().ok().map(u64::from_le_bytes);
         Some(match kind {
-            Kind::Group => Self::Group {
-                synced_sector: number()?,
-            },
+            Kind::Group => Self::Group { synced_sector: number()? },
             Kind::Entry => Self::Entry(decode_position(payload.first_chunk()?)),
             Kind::Vote => Self::Operation(Operation::Vote(Bytes::copy_from_slice(payload))),
             Kind::Committed => Self::Operation(Operation::Committed(position()?)),
@@ -178,10 +176,7 @@ pub(super) struct Head {
 
 impl Head {
     fn empty() -> Self {
-        Self {
-            bytes: [0; ENTRY_HEAD_BYTES],
-            length: 0,
-        }
+        Self { bytes: [0; ENTRY_HEAD_BYTES], length: 0 }
     }
 
     pub(super) fn number(number: u64) -> Self {
@@ -192,10 +187,7 @@ impl Head {
     }
 
     fn position(position: LogPosition) -> Self {
-        Self {
-            bytes: encode_position(position),
-            length: ENTRY_HEAD_BYTES,
-        }
+        Self { bytes: encode_position(position), length: ENTRY_HEAD_BYTES }
     }
 
     pub(super) fn as_slice(&self) -> &[u8] {
@@ -261,12 +253,7 @@ fn header_crc(identity: Identity, offset: u64, fields: &[u8]) -> u32 {
 #[derive(Debug)]
 pub(super) enum Found {
     /// A complete, valid record with the checksum `crc`.
-    Record {
-        content: Content,
-        payload_bytes: usize,
-        crc: u32,
-        end: u64,
-    },
+    Record { content: Content, payload_bytes: usize, crc: u32, end: u64 },
     /// The group ends here; the next can start at this offset.
     EndOfGroup(u64),
     /// A sector that should hold this record was not written in the file's current generation.
@@ -328,12 +315,7 @@ pub(super) fn read(sectors: &Sectors, identity: Identity, at: u64, previous: Opt
         return Found::Corrupt("the checksum of a record's payload does not match");
     }
     match Kind::from_byte(first).and_then(|kind| Content::decode(kind, payload)) {
-        Some(content) => Found::Record {
-            content,
-            payload_bytes,
-            crc,
-            end,
-        },
+        Some(content) => Found::Record { content, payload_bytes, crc, end },
         None => Found::Corrupt("a record has an unknown kind or a malformed payload"),
     }
 }

@@ -100,10 +100,7 @@ pub(super) fn replay(
     let tail = replayer.read_last(segment, &loaded)?;
     rewrite_tail(segment, &tail)?;
     for (segment, _) in &segments {
-        replayer
-            .table
-            .segments
-            .insert(segment.number, Arc::clone(segment));
+        replayer.table.segments.insert(segment.number, Arc::clone(segment));
     }
     replayer.check_complete(&segments[0].0, scope)?;
     Ok(Replay {
@@ -138,24 +135,14 @@ fn open_all(
             let missing = Name::segment(&options.directory, expected);
             return Err(Fault::damaged(&missing, 0, "this segment of the log is missing"));
         }
-        let file = disk
-            .open(&path, false)
-            .map_err(|error| Fault::io("open", &path, error))?;
-        segments.push(segment::open(
-            file,
-            path,
-            *number,
-            options,
-            &disk.encoding().keys,
-        )?);
+        let file = disk.open(&path, false).map_err(|error| Fault::io("open", &path, error))?;
+        segments.push(segment::open(file, path, *number, options, &disk.encoding().keys)?);
     }
     Ok(segments)
 }
 
 pub(super) fn load(sectors: &mut Sectors, segment: &Segment, header: &Header) -> Result<(), Fault> {
-    sectors
-        .reload(&*segment.file, 0, header.sectors)
-        .map_err(|error| Fault::io("read", &segment.path, error))
+    sectors.reload(&*segment.file, 0, header.sectors).map_err(|error| Fault::io("read", &segment.path, error))
 }
 
 /// The end of the last segment.
@@ -174,18 +161,9 @@ fn rewrite_tail(segment: &Segment, tail: &Tail) -> Result<(), Fault> {
     let from = tail.unproven_sector * SECTOR_BYTES as u64;
     let to = tail.end_sector * SECTOR_BYTES as u64;
     let mut bytes = vec![0; usize::try_from(to.saturating_sub(from)).expect("was loaded before")];
-    segment
-        .file
-        .read_exact_at(&mut bytes, from)
-        .map_err(|error| Fault::io("read", &segment.path, error))?;
-    segment
-        .file
-        .write_all_at(&bytes, from)
-        .map_err(|error| Fault::io("write", &segment.path, error))?;
-    segment
-        .file
-        .sync()
-        .map_err(|error| Fault::io("sync", &segment.path, error))
+    segment.file.read_exact_at(&mut bytes, from).map_err(|error| Fault::io("read", &segment.path, error))?;
+    segment.file.write_all_at(&bytes, from).map_err(|error| Fault::io("write", &segment.path, error))?;
+    segment.file.sync().map_err(|error| Fault::io("sync", &segment.path, error))
 }
 
 /// The state of a replay, after the records read so far.
@@ -219,10 +197,7 @@ impl Replayer {
 
     /// Starts a replay inside a segment.
     pub(super) fn entering(entrance: Entrance) -> Self {
-        Self {
-            entrance: Some(entrance),
-            ..Self::after(entrance.base)
-        }
+        Self { entrance: Some(entrance), ..Self::after(entrance.base) }
     }
 
     fn begin(&mut self, segment: &Segment) -> u64 {
@@ -256,12 +231,7 @@ impl Replayer {
         let mut at = self.begin(segment);
         while at < next.previous_end {
             let what = match record::read(sectors, segment.identity, at, Some(self.crc)) {
-                Found::Record {
-                    content,
-                    payload_bytes,
-                    crc,
-                    end,
-                } => {
+                Found::Record { content, payload_bytes, crc, end } => {
                     self.apply(segment, at, content, payload_bytes)?;
                     (self.crc, self.end, at) = (crc, end, end);
                     continue;
@@ -292,12 +262,7 @@ impl Replayer {
         let mut unproven_sector = 1;
         while at < sector_start(sectors.end()) {
             match record::read(sectors, segment.identity, at, Some(self.crc)) {
-                Found::Record {
-                    content,
-                    payload_bytes,
-                    crc,
-                    end,
-                } => {
+                Found::Record { content, payload_bytes, crc, end } => {
                     if let Content::Group { synced_sector } = content {
                         unproven_sector = unproven_sector.max(synced_sector);
                     }
@@ -315,11 +280,7 @@ impl Replayer {
             let what = "the segment's initial state record is missing";
             return Err(Fault::damaged(&segment.path, file_offset(at), what));
         }
-        Ok(Tail {
-            unproven_sector,
-            end_sector: next_sector(self.end),
-            cut: self.torn(segment, sectors, at)?,
-        })
+        Ok(Tail { unproven_sector, end_sector: next_sector(self.end), cut: self.torn(segment, sectors, at)? })
     }
 
     /// Returns the file offset and length of the torn tail: the sectors of the current generation after `at`,
@@ -332,10 +293,7 @@ impl Replayer {
         for sector in (sector_of(at) + 1..=last).filter(current) {
             // A group's first record starts at the start of a sector.
             let found = record::read(sectors, segment.identity, sector_start(sector), None);
-            if let Found::Record {
-                content: Content::Group { synced_sector },
-                ..
-            } = found
+            if let Found::Record { content: Content::Group { synced_sector }, .. } = found
                 && synced_sector > sector_of(at)
             {
                 let what = "a synced sector is missing";

@@ -36,13 +36,7 @@ pub(super) struct Entrance {
 pub(super) fn entrance(sectors: &Sectors, identity: Identity, sector: u64) -> Option<Entrance> {
     let starts_group = |at: &u64| {
         let found = record::read(sectors, identity, *at, None);
-        matches!(
-            found,
-            Found::Record {
-                content: Content::Group { .. },
-                ..
-            }
-        )
+        matches!(found, Found::Record { content: Content::Group { .. }, .. })
     };
     let offset = (sector..sectors.end()).map(sector_start).find(starts_group)?;
     let LogPosition { term, index } = first_entry(sectors, identity, offset)?.position;
@@ -64,28 +58,16 @@ pub(super) fn without_header(
     let bytes = file.length().ok().filter(|bytes| *bytes <= SEGMENT_BYTES_MAX)?;
     let sectors = Sectors::load(&*file, 0, bytes / SECTOR_BYTES as u64).ok()?;
     let start = sector_start(1);
-    let identity = Identity {
-        generation: sectors.generation(1)?,
-        header_crc: record::previous_crc(&sectors, start)?,
-    };
-    if !matches!(
-        record::read(&sectors, identity, start, None),
-        Found::Record { .. }
-    ) {
+    let identity =
+        Identity { generation: sectors.generation(1)?, header_crc: record::previous_crc(&sectors, start)? };
+    if !matches!(record::read(&sectors, identity, start, None), Found::Record { .. }) {
         return None;
     }
     let key = first_entry(&sectors, identity, start).and_then(|entry| {
         let mut keys = keys.ids().filter_map(|id| keys.find(id, &path).ok());
         keys.find(|key| encryption::open(Some(key), entry.clone()).is_some())
     });
-    Some(Arc::new(Segment {
-        number,
-        identity,
-        bytes,
-        path,
-        file,
-        key,
-    }))
+    Some(Arc::new(Segment { number, identity, bytes, path, file, key }))
 }
 
 /// Returns the first entry from the data offset `at` on, as it is stored; `None` if an invalid record comes
@@ -93,11 +75,7 @@ pub(super) fn without_header(
 fn first_entry(sectors: &Sectors, identity: Identity, mut at: u64) -> Option<WalEntry> {
     while at < sector_start(sectors.end()) {
         at = match record::read(sectors, identity, at, None) {
-            Found::Record {
-                content: Content::Entry(position),
-                payload_bytes,
-                ..
-            } => {
+            Found::Record { content: Content::Entry(position), payload_bytes, .. } => {
                 let record = sectors.data(at, HEADER_BYTES + payload_bytes)?;
                 let payload = Bytes::copy_from_slice(&record[HEADER_BYTES + ENTRY_HEAD_BYTES..]);
                 return Some(WalEntry { position, payload });

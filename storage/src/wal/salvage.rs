@@ -78,10 +78,7 @@ impl Salvaged {
         let torn_tail = runs.last_mut().and_then(|run| run.torn_tail.take());
         let (table, loss) = choose(runs, directory, applied, log_end);
         Ok(Self {
-            reader: WalReader {
-                table: Arc::new(Mutex::new(table)),
-                replaying: Arc::default(),
-            },
+            reader: WalReader { table: Arc::new(Mutex::new(table)), replaying: Arc::default() },
             owner,
             loss,
             torn_tail,
@@ -108,16 +105,8 @@ pub(super) fn open_all(
         }
         expected = number.checked_add(1);
         let path = Name::segment(directory, number);
-        let file = disk
-            .open(&path, false)
-            .map_err(|error| Fault::io("open", &path, error))?;
-        match segment::open_header(
-            Arc::clone(&file),
-            path.clone(),
-            number,
-            *owner,
-            &disk.encoding().keys,
-        ) {
+        let file = disk.open(&path, false).map_err(|error| Fault::io("open", &path, error))?;
+        match segment::open_header(Arc::clone(&file), path.clone(), number, *owner, &disk.encoding().keys) {
             Err(fault @ (Fault::Unusable { .. } | Fault::MissingKey { .. })) => return Err(fault),
             Ok((segment, header)) => {
                 *owner = Some((header.cluster_id, header.member_id));
@@ -160,10 +149,7 @@ fn read_runs(segments: Vec<Opened>, keys: &Keyring) -> Vec<Run> {
             runs.push(Run::ended(current.take(), fault));
             continue;
         }
-        let next = segments
-            .peek()
-            .and_then(|next| Some(&next.as_ref().ok()?.1))
-            .copied();
+        let next = segments.peek().and_then(|next| Some(&next.as_ref().ok()?.1)).copied();
         let mut intact_from = 1;
         for _ in 0..=RESYNCS_MAX {
             let entering =
@@ -171,10 +157,7 @@ fn read_runs(segments: Vec<Opened>, keys: &Keyring) -> Vec<Run> {
             let Some(mut replayer) = current.take().or_else(entering) else {
                 break;
             };
-            replayer
-                .table
-                .segments
-                .insert(segment.number, Arc::clone(&segment));
+            replayer.table.segments.insert(segment.number, Arc::clone(&segment));
             match read_segment(&mut replayer, &segment, &sectors, next.as_ref()) {
                 Ok(_) if segments.peek().is_some() => current = Some(replayer),
                 Ok(cut) => runs.push(Run {
@@ -228,9 +211,7 @@ fn read_segment(
         Some(next) => replayer.read_closed(segment, sectors, next).map(|()| None),
         None => replayer.read_last(segment, sectors).map(|tail| tail.cut),
     };
-    segment
-        .check_length(sectors.end() * SECTOR_BYTES as u64)
-        .and(read)
+    segment.check_length(sectors.end() * SECTOR_BYTES as u64).and(read)
 }
 
 /// Returns the entries of the newest run that continues the database, and why later ones may be missing.
@@ -254,18 +235,11 @@ fn choose(
         let run = runs.swap_remove(place);
         return (run.replayer.table, run.fault);
     }
-    let unusable = |what: &str| Fault::Unusable {
-        path: directory.to_owned(),
-        what: what.to_owned(),
-    };
+    let unusable = |what: &str| Fault::Unusable { path: directory.to_owned(), what: what.to_owned() };
     let loss = match runs.last() {
         None => Some(unusable("no log found in this directory")),
         // As at startup, an intact log may end before a database that a snapshot or a quorum has supplied.
-        Some(Run {
-            replayer,
-            fault: None,
-            ..
-        }) if replayer.table.last() < applied => {
+        Some(Run { replayer, fault: None, .. }) if replayer.table.last() < applied => {
             let last = replayer.table.last().map_or(0, |last| last.index);
             let is_complete = last >= log_end || replayer.state.committed == applied;
             (!is_complete).then(|| unusable("the newest segments of the log are missing"))
@@ -293,10 +267,7 @@ mod tests {
     const ENTRIES: u64 = 20;
 
     fn entry(index: u64) -> WalEntry {
-        WalEntry {
-            position: LogPosition { term: 2, index },
-            payload: Bytes::from(vec![index as u8; 600]),
-        }
+        WalEntry { position: LogPosition { term: 2, index }, payload: Bytes::from(vec![index as u8; 600]) }
     }
 
     /// Returns a sealed log of [`ENTRIES`] entries in several segments, and the paths of those.
@@ -320,9 +291,7 @@ mod tests {
         wal.seal().unwrap();
         let numbers = segment_numbers(&RealDisk::new().list(scratch.path()).unwrap());
         assert!(numbers.len() >= 3);
-        let paths = numbers
-            .iter()
-            .map(|number| Name::segment(scratch.path(), *number));
+        let paths = numbers.iter().map(|number| Name::segment(scratch.path(), *number));
         let paths = paths.collect();
         (scratch, paths)
     }
@@ -377,10 +346,7 @@ mod tests {
                     fs::write(path, bytes).unwrap();
                     let from = |term, index| salvage_on(&*disk, scratch.path(), term, index);
                     let (last, loss) = from(2, 0);
-                    assert!(
-                        last == ENTRIES - 1 || (at > 0 && loss.is_some()),
-                        "{path:?} at {at}"
-                    );
+                    assert!(last == ENTRIES - 1 || (at > 0 && loss.is_some()), "{path:?} at {at}");
                     if last + 2 < ENTRIES {
                         assert_eq!(from(2, last + 1), complete, "{path:?} at {at}");
                         assert_eq!(from(1, last + 1).0, last + 1, "the entry of another leader");

@@ -106,11 +106,7 @@ pub(super) struct SectorWriter {
 
 impl SectorWriter {
     pub(super) fn new(generation: Generation) -> Self {
-        Self {
-            bytes: Vec::new(),
-            first_sector: 0,
-            stamp: generation.stamp().to_le_bytes(),
-        }
+        Self { bytes: Vec::new(), first_sector: 0, stamp: generation.stamp().to_le_bytes() }
     }
 
     /// Starts over at the beginning of `sector`, keeping a buffer of at most `keep_bytes`.
@@ -202,8 +198,7 @@ impl Sectors {
             for sector in raw[..part].as_chunks::<SECTOR_BYTES>().0 {
                 let (data, stamp) = sector.split_at(SECTOR_DATA_BYTES);
                 self.data.extend_from_slice(data);
-                self.stamps
-                    .push(u32::from_le_bytes(stamp.try_into().expect("512 - 508 = 4")));
+                self.stamps.push(u32::from_le_bytes(stamp.try_into().expect("512 - 508 = 4")));
             }
             offset += part as u64;
             left -= part;
@@ -256,11 +251,7 @@ mod tests {
         for number in [1, 2, 16, 0x1111, 0x0abc_def1] {
             let stamp = Generation(number).stamp();
             for bit in 0..32 {
-                assert_eq!(
-                    age(stamp ^ (1 << bit), current),
-                    Age::Impossible,
-                    "{number} bit {bit}"
-                );
+                assert_eq!(age(stamp ^ (1 << bit), current), Age::Impossible, "{number} bit {bit}");
             }
         }
         assert_eq!(age(current.stamp(), current), Age::Current);
@@ -307,11 +298,7 @@ mod tests {
             assert_eq!(writer.finish(), sectors as u64);
             writer.fill_page(end);
             let (bytes, _) = writer.bytes();
-            assert_eq!(
-                bytes.len() / SECTOR_BYTES,
-                written,
-                "{sectors} from {first}, {end} in all"
-            );
+            assert_eq!(bytes.len() / SECTOR_BYTES, written, "{sectors} from {first}, {end} in all");
             assert!(bytes[sectors * SECTOR_BYTES..].iter().all(|byte| *byte == 0));
         }
     }

@@ -38,20 +38,14 @@ impl Name {
     pub(super) const LOCK: &'static str = "lock";
 
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let number = |digits: &str| {
-            (digits.len() == 16)
-                .then(|| u64::from_str_radix(digits, 16).ok())
-                .flatten()
-        };
+        let number =
+            |digits: &str| (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok()).flatten();
         if name.ends_with(".tmp") {
             return Some(Self::Unfinished);
         }
         let stem = name.strip_suffix(".wal")?;
         if let Some((owner, digits)) = stem.strip_prefix("newest-").and_then(|rest| rest.split_once('-')) {
-            return Some(Self::Newest {
-                owner: number(owner)?,
-                number: number(digits)?,
-            });
+            return Some(Self::Newest { owner: number(owner)?, number: number(digits)? });
         }
         match stem.strip_prefix("spare-") {
             Some(digits) => number(digits).map(Self::Spare),
@@ -144,20 +138,9 @@ impl Header {
     pub(super) fn push(&self, writer: &mut SectorWriter) -> Identity {
         let mut data = Vec::with_capacity(SECTOR_DATA_BYTES);
         data.extend_from_slice(&MAGIC);
-        data.extend_from_slice(
-            &self
-                .key
-                .map_or(FORMAT_VERSION, |_| ENCRYPTED_VERSION)
-                .to_le_bytes(),
-        );
+        data.extend_from_slice(&self.key.map_or(FORMAT_VERSION, |_| ENCRYPTED_VERSION).to_le_bytes());
         data.extend_from_slice(&self.generation.number().to_le_bytes());
-        for field in [
-            self.cluster_id,
-            self.member_id,
-            self.number,
-            self.sectors,
-            self.previous_end,
-        ] {
+        for field in [self.cluster_id, self.member_id, self.number, self.sectors, self.previous_end] {
             data.extend_from_slice(&field.to_le_bytes());
         }
         data.extend_from_slice(&self.previous_crc.to_le_bytes());
@@ -170,10 +153,7 @@ impl Header {
         let header_crc = crc32fast::hash(&data);
         data.extend_from_slice(&header_crc.to_le_bytes());
         writer.push(&data);
-        Identity {
-            generation: self.generation,
-            header_crc,
-        }
+        Identity { generation: self.generation, header_crc }
     }
 
     /// Reads sector 0. The outer error is an I/O failure, and the inner one an invalid header.
@@ -187,22 +167,16 @@ impl Header {
         let long = |at: usize| u64::from_le_bytes(data[at..at + 8].try_into().expect("8 bytes"));
         let header_crc = word(CRC_AT);
         if data[..8] != MAGIC || crc32fast::hash(&data[..CRC_AT]) != header_crc {
-            return Ok(Err(HeaderError::Corrupt(
-                "the checksum of the segment's header does not match",
-            )));
+            return Ok(Err(HeaderError::Corrupt("the checksum of the segment's header does not match")));
         }
         if !matches!(word(8), FORMAT_VERSION | ENCRYPTED_VERSION) {
             return Ok(Err(HeaderError::Version(word(8))));
         }
         let Some(generation) = Generation::new(word(12)) else {
-            return Ok(Err(HeaderError::Corrupt(
-                "the segment's generation is out of range",
-            )));
+            return Ok(Err(HeaderError::Corrupt("the segment's generation is out of range")));
         };
         if sectors.age(0, generation) != super::sector::Age::Current {
-            return Ok(Err(HeaderError::Corrupt(
-                "the stamp of the segment's header is corrupt",
-            )));
+            return Ok(Err(HeaderError::Corrupt("the stamp of the segment's header is corrupt")));
         }
         let header = Self {
             cluster_id: long(16),
@@ -212,19 +186,10 @@ impl Header {
             sectors: long(40),
             previous_end: long(48),
             previous_crc: word(56),
-            base: (word(60) != 0).then(|| LogPosition {
-                term: long(64),
-                index: long(72),
-            }),
+            base: (word(60) != 0).then(|| LogPosition { term: long(64), index: long(72) }),
             key: (word(8) == ENCRYPTED_VERSION).then(|| KeyId(long(80).swap_bytes())),
         };
-        Ok(Ok((
-            header,
-            Identity {
-                generation,
-                header_crc,
-            },
-        )))
+        Ok(Ok((header, Identity { generation, header_crc })))
     }
 }
 
@@ -243,13 +208,8 @@ pub(super) fn open(
     options: &WalOptions,
     keys: &Keyring,
 ) -> Result<(Arc<Segment>, Header), Fault> {
-    let (segment, header) = open_header(
-        file,
-        path,
-        number,
-        Some((options.cluster_id, options.member_id)),
-        keys,
-    )?;
+    let (segment, header) =
+        open_header(file, path, number, Some((options.cluster_id, options.member_id)), keys)?;
     let length = segment.file.length();
     segment.check_length(length.map_err(|error| Fault::io("measure", &segment.path, error))?)?;
     Ok((segment, header))
@@ -264,19 +224,10 @@ pub(super) fn open_header(
     owner: Option<(u64, u64)>,
     keys: &Keyring,
 ) -> Result<(Arc<Segment>, Header), Fault> {
-    let unusable = |what: String| Fault::Unusable {
-        path: path.clone(),
-        what,
-    };
-    let length = file
-        .length()
-        .map_err(|error| Fault::io("measure", &path, error))?;
+    let unusable = |what: String| Fault::Unusable { path: path.clone(), what };
+    let length = file.length().map_err(|error| Fault::io("measure", &path, error))?;
     if length < SECTOR_BYTES as u64 {
-        return Err(Fault::damaged(
-            &path,
-            length,
-            "the segment is shorter than its header",
-        ));
+        return Err(Fault::damaged(&path, length, "the segment is shorter than its header"));
     }
     let loaded = Header::load(&*file).map_err(|error| Fault::io("read", &path, error))?;
     let (header, identity) = match loaded {
@@ -302,10 +253,7 @@ pub(super) fn open_header(
         return Err(Fault::damaged(
             &path,
             0,
-            format!(
-                "the file holds segment {:x} but is named as segment {number:x}",
-                header.number
-            ),
+            format!("the file holds segment {:x} but is named as segment {number:x}", header.number),
         ));
     }
     let segment = Segment {
@@ -337,10 +285,7 @@ pub(super) fn last_use(file: &dyn DiskFile) -> std::io::Result<LastUse> {
         return Ok(LastUse::Unknown);
     }
     Ok(match Header::load(file)? {
-        Ok((header, _)) => LastUse::Segment {
-            generation: header.generation.number(),
-            key: header.key,
-        },
+        Ok((header, _)) => LastUse::Segment { generation: header.generation.number(), key: header.key },
         Err(HeaderError::Empty) => LastUse::None,
         Err(HeaderError::Corrupt(_) | HeaderError::Version(_)) => LastUse::Unknown,
     })

@@ -111,23 +111,15 @@ impl Spares {
         // a later rename, which gives an old file without a header the name of a segment. Sync even if
         // nothing was removed here, because an earlier process may have removed files too.
         let directory = &spares.directory;
-        spares
-            .disk
-            .sync_directory(directory)
-            .map_err(|error| Fault::io("sync", directory, error))?;
+        spares.disk.sync_directory(directory).map_err(|error| Fault::io("sync", directory, error))?;
         Ok(spares)
     }
 
     /// Keeps the spare at `path`, unless it is much larger than `wanted_bytes` or is unusable.
     fn adopt(&mut self, path: PathBuf, wanted_bytes: u64) -> Result<(), Fault> {
-        let file = self
-            .disk
-            .open(&path, false)
-            .map_err(|error| Fault::io("open", &path, error))?;
+        let file = self.disk.open(&path, false).map_err(|error| Fault::io("open", &path, error))?;
         let last_use = segment::last_use(&*file).map_err(|error| Fault::io("read", &path, error))?;
-        let bytes = file
-            .length()
-            .map_err(|error| Fault::io("measure", &path, error))?;
+        let bytes = file.length().map_err(|error| Fault::io("measure", &path, error))?;
         // A file of unknown generation may hold records of any generation, one with another key would keep
         // its old entries, and one of the wrong size is useless.
         let is_clean = match last_use {
@@ -201,9 +193,7 @@ impl Spares {
         let max_bytes = self.growth.within(self.limit_bytes).max_bytes;
         let mut surplus = std::mem::take(&mut self.unneeded);
         surplus.extend(self.ready.extract_if(.., |spare| spare.bytes > max_bytes));
-        let unfilled = self
-            .unfilled
-            .extract_if(.., |unfilled| unfilled.spare.bytes > max_bytes);
+        let unfilled = self.unfilled.extract_if(.., |unfilled| unfilled.spare.bytes > max_bytes);
         surplus.extend(unfilled.map(|unfilled| unfilled.spare));
         self.out_of_space &= surplus.is_empty();
         surplus.iter().try_for_each(|spare| self.remove(&spare.path))
@@ -211,9 +201,7 @@ impl Spares {
 
     /// Whether a file of `bytes` is of about the size that the log needs.
     pub(super) fn can_use(&self, bytes: u64) -> bool {
-        self.growth
-            .within(self.limit_bytes)
-            .is_close(bytes, self.segment_bytes)
+        self.growth.within(self.limit_bytes).is_close(bytes, self.segment_bytes)
     }
 
     /// Returns the number of spares that are ready.
@@ -254,10 +242,7 @@ impl Spares {
             self.await_allocation()?;
         }
         let unfilled = &mut self.unfilled;
-        let kept = self
-            .ready
-            .pop()
-            .or_else(|| unfilled.pop().map(|unfilled| unfilled.spare));
+        let kept = self.ready.pop().or_else(|| unfilled.pop().map(|unfilled| unfilled.spare));
         let mut spare = match kept {
             Some(spare) => spare,
             None => {
@@ -328,10 +313,7 @@ impl Spares {
         if spare.bytes == 0 || spare.file.is_open_elsewhere() == Some(true) {
             self.remove(&spare.path)?;
         } else {
-            spare
-                .file
-                .set_length(spare.bytes)
-                .map_err(|error| Fault::io("shorten", &spare.path, error))?;
+            spare.file.set_length(spare.bytes).map_err(|error| Fault::io("shorten", &spare.path, error))?;
             self.unneeded.push(spare);
         }
         Ok(true)
@@ -451,8 +433,5 @@ impl Spares {
 }
 
 fn is_full(error: &std::io::Error) -> bool {
-    matches!(
-        error.kind(),
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded
-    )
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }

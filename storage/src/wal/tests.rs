@@ -8,12 +8,7 @@ use crate::disk::os::RealDisk;
 use crate::testing::FaultyDisk;
 
 pub(super) fn options(directory: &Path) -> WalOptions {
-    WalOptions {
-        directory: directory.join("wal"),
-        cluster_id: 0xc1,
-        member_id: 0xa1,
-        segment_bytes: 4096,
-    }
+    WalOptions { directory: directory.join("wal"), cluster_id: 0xc1, member_id: 0xa1, segment_bytes: 4096 }
 }
 
 pub(super) fn open(directory: &Path, create: bool) -> Result<(Wal, Recovered), Fault> {
@@ -25,10 +20,7 @@ pub(super) fn at(term: u64, index: u64) -> LogPosition {
 }
 
 pub(super) fn entry(term: u64, index: u64, bytes: usize) -> WalEntry {
-    WalEntry {
-        position: at(term, index),
-        payload: Bytes::from(vec![index as u8; bytes]),
-    }
+    WalEntry { position: at(term, index), payload: Bytes::from(vec![index as u8; bytes]) }
 }
 
 pub(super) fn append(wal: &mut Wal, term: u64, indexes: std::ops::Range<u64>, bytes: usize) {
@@ -131,10 +123,7 @@ fn purged_segments_are_recycled() {
         }
     }
     wal.flush(true).unwrap();
-    let files = RealDisk::new()
-        .list(&options(scratch.path()).directory)
-        .unwrap()
-        .len();
+    let files = RealDisk::new().list(&options(scratch.path()).directory).unwrap().len();
     assert!(files <= 8, "{files} files");
     assert!(segments(scratch.path())[0] > 50);
     while wal.tidy().unwrap() {}
@@ -150,10 +139,7 @@ fn purged_segments_are_recycled() {
 fn surplus_segments_are_deleted_in_steps() {
     const PART: u64 = 1024 * 1024;
     let disk = Arc::new(FaultyDisk::new());
-    let options = WalOptions {
-        segment_bytes: 3 * PART,
-        ..options(Path::new("/member"))
-    };
+    let options = WalOptions { segment_bytes: 3 * PART, ..options(Path::new("/member")) };
     let (mut wal, _) = Wal::open(disk.clone(), options, true).unwrap();
     append(&mut wal, 1, 0..20, 1024 * 1024);
     wal.purge(at(1, 18)).unwrap();
@@ -188,11 +174,7 @@ fn the_purge_index_for_a_file_limit_keeps_the_newest_entry() {
         inside.max()
     };
     for files in 1..newest {
-        assert_eq!(
-            reader.newest_beyond_files(files),
-            in_file(newest - files),
-            "{files} files"
-        );
+        assert_eq!(reader.newest_beyond_files(files), in_file(newest - files), "{files} files");
     }
     assert_eq!(reader.newest_beyond_files(newest), None, "there are no more");
     assert_eq!(reader.newest_beyond_files(0), Some(38), "one stays");
@@ -231,11 +213,7 @@ fn under_load_spares_are_allocated_but_not_zero_filled() {
         wal.keep_up().unwrap();
     }
     while wal.tidy().unwrap() {}
-    assert_eq!(
-        wal.spare_segments(),
-        spares::SPARES_KEPT,
-        "an idle log fills them"
-    );
+    assert_eq!(wal.spare_segments(), spares::SPARES_KEPT, "an idle log fills them");
     drop(wal);
     let (wal, _) = Wal::open(Arc::new(disk.crash(1)), options(directory), false).unwrap();
     assert_eq!(wal.reader().read(0, 20, usize::MAX).unwrap().len(), 20);
@@ -268,10 +246,7 @@ fn a_purge_past_the_end_moves_the_next_entry() {
     wal.flush(true).unwrap();
     drop(wal);
     let (mut wal, recovered) = open(scratch.path(), false).unwrap();
-    assert_eq!(
-        (recovered.purged, recovered.last),
-        (Some(at(5, 99)), Some(at(5, 99)))
-    );
+    assert_eq!((recovered.purged, recovered.last), (Some(at(5, 99)), Some(at(5, 99))));
     append(&mut wal, 6, 100..101, 10);
     assert_eq!(wal.reader().position_of(100), Some(at(6, 100)));
 }
@@ -288,10 +263,7 @@ fn a_truncation_reaching_into_an_older_segment_survives_that_segments_end() {
     while wal.tidy().unwrap() {}
     drop(wal);
     let (wal, recovered) = open(scratch.path(), false).unwrap();
-    assert_eq!(
-        (recovered.purged, recovered.last),
-        (Some(at(2, 40)), Some(at(2, 59)))
-    );
+    assert_eq!((recovered.purged, recovered.last), (Some(at(2, 40)), Some(at(2, 59))));
     assert_eq!(wal.reader().read(41, 60, usize::MAX).unwrap().len(), 19);
 }
 
@@ -306,14 +278,8 @@ fn another_owner_a_missing_log_and_a_log_in_use_are_refused() {
     assert!(in_use.to_string().contains("another process"), "{in_use}");
     drop(wal);
     for (cluster_id, member_id) in [(0xc2, 0xa1), (0xc1, 0xa2)] {
-        let options = WalOptions {
-            cluster_id,
-            member_id,
-            ..options(scratch.path())
-        };
-        let other = Wal::open(Arc::new(RealDisk::new()), options, false)
-            .err()
-            .unwrap();
+        let options = WalOptions { cluster_id, member_id, ..options(scratch.path()) };
+        let other = Wal::open(Arc::new(RealDisk::new()), options, false).err().unwrap();
         assert!(matches!(other, Fault::Unusable { .. }), "{other}");
     }
     open(scratch.path(), false).unwrap();
@@ -331,10 +297,7 @@ fn a_missing_segment_is_corruption() {
         let path = Name::segment(&options(scratch.path()).directory, number);
         let aside = scratch.path().join("aside");
         std::fs::rename(&path, &aside).unwrap();
-        assert!(
-            matches!(open(scratch.path(), true), Err(Fault::Damaged { .. })),
-            "segment {number}"
-        );
+        assert!(matches!(open(scratch.path(), true), Err(Fault::Damaged { .. })), "segment {number}");
         std::fs::rename(&aside, &path).unwrap();
     }
     open(scratch.path(), false).unwrap();
@@ -347,9 +310,7 @@ fn file_sizes(directory: &Path) -> (Vec<u64>, u64) {
     let numbers = segments(directory).into_iter();
     let files = std::fs::read_dir(&wal).unwrap();
     (
-        numbers
-            .map(|number| length(Name::segment(&wal, number)))
-            .collect(),
+        numbers.map(|number| length(Name::segment(&wal, number))).collect(),
         files.map(|file| length(file.unwrap().path())).sum(),
     )
 }
@@ -358,10 +319,7 @@ fn file_sizes(directory: &Path) -> (Vec<u64>, u64) {
 #[test]
 fn a_restart_keeps_the_spares_of_a_log_whose_segments_have_grown() {
     let scratch = tempfile::tempdir().unwrap();
-    let options = WalOptions {
-        segment_bytes: 64 * 1024,
-        ..options(scratch.path())
-    };
+    let options = WalOptions { segment_bytes: 64 * 1024, ..options(scratch.path()) };
     let open = |create| Wal::open_growing(Arc::new(RealDisk::without_sync()), options.clone(), create);
     let (mut wal, _) = open(true).unwrap();
     for index in 0..800 {
@@ -371,10 +329,7 @@ fn a_restart_keeps_the_spares_of_a_log_whose_segments_have_grown() {
     let file_bytes = wal.file_bytes();
     drop(wal);
     let (wal, _) = open(false).unwrap();
-    assert_eq!(
-        (wal.spare_segments(), wal.file_bytes()),
-        (spares::SPARES_KEPT, file_bytes)
-    );
+    assert_eq!((wal.spare_segments(), wal.file_bytes()), (spares::SPARES_KEPT, file_bytes));
 }
 
 #[test]
@@ -382,13 +337,8 @@ fn a_busy_log_grows_its_segments_and_reclaims_space_after_a_purge() {
     const LARGEST: u64 = 64 * 1024;
     let scratch = tempfile::tempdir().unwrap();
     let open = || {
-        let options = WalOptions {
-            segment_bytes: LARGEST,
-            ..options(scratch.path())
-        };
-        Wal::open_growing(Arc::new(RealDisk::without_sync()), options, true)
-            .unwrap()
-            .0
+        let options = WalOptions { segment_bytes: LARGEST, ..options(scratch.path()) };
+        Wal::open_growing(Arc::new(RealDisk::without_sync()), options, true).unwrap().0
     };
     let mut wal = open();
     while wal.tidy().unwrap() {}
@@ -420,10 +370,7 @@ fn the_bytes_after_an_entry_fall_with_each_entry() {
     let reader = wal.reader();
     for index in 0..20 {
         let (entries, bytes) = (19 - index, reader.bytes_after(index));
-        assert!(
-            (entries * 1500..=entries * 1600).contains(&bytes),
-            "{index}: {bytes}"
-        );
+        assert!((entries * 1500..=entries * 1600).contains(&bytes), "{index}: {bytes}");
     }
 }
 
@@ -431,10 +378,7 @@ fn the_bytes_after_an_entry_fall_with_each_entry() {
 fn a_limit_frees_all_but_the_unpurged_entries_and_a_crash_meanwhile_loses_none() {
     const LIMIT_BYTES: u64 = 64 * 1024;
     let open = |disk: &FaultyDisk| {
-        let options = WalOptions {
-            segment_bytes: LIMIT_BYTES,
-            ..options(Path::new("/member"))
-        };
+        let options = WalOptions { segment_bytes: LIMIT_BYTES, ..options(Path::new("/member")) };
         Wal::open(Arc::new(disk.clone()), options, true).unwrap().0
     };
     let disk = FaultyDisk::new();

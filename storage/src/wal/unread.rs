@@ -149,10 +149,7 @@ mod tests {
         };
         let ((all, size), (needed, estimated_size)) = (open(Scope::All), open(LAZY));
         assert!(needed < all / 2, "{needed} of {all} bytes");
-        assert!(
-            (size..size * 3 / 2).contains(&estimated_size),
-            "{estimated_size} for {size}"
-        );
+        assert!((size..size * 3 / 2).contains(&estimated_size), "{estimated_size} for {size}");
     }
 
     #[test]

@@ -55,20 +55,14 @@ impl Coverage {
             }
             Ok(_) => {}
             Err(rejected) => {
-                *self
-                    .rejections
-                    .lock()
-                    .unwrap()
-                    .entry(format!("{rejected:?}"))
-                    .or_default() += 1
+                *self.rejections.lock().unwrap().entry(format!("{rejected:?}")).or_default() += 1
             }
         }
     }
 
     pub fn read(&self, answer: &Result<RangeResult, Rejected>) {
         self.reads.fetch_add(1, Relaxed);
-        self.compacted_reads
-            .fetch_add(u64::from(*answer == Err(Rejected::Compacted)), Relaxed);
+        self.compacted_reads.fetch_add(u64::from(*answer == Err(Rejected::Compacted)), Relaxed);
     }
 
     pub fn check(&self, cases: u32) {
@@ -82,14 +76,8 @@ impl Coverage {
         if cases < CASES_MIN {
             return;
         }
-        assert!(
-            failed * 100 >= txns * 15,
-            "too few transactions take the else branch"
-        );
-        assert!(
-            compacted * 100 >= reads * 5,
-            "too few reads hit a compacted revision"
-        );
+        assert!(failed * 100 >= txns * 15, "too few transactions take the else branch");
+        assert!(compacted * 100 >= reads * 5, "too few reads hit a compacted revision");
         assert_eq!(commands.len(), 9, "a kind of command never occurred");
         // Member not found to lease exists: every rejection apply can make, but the one for second copies.
         assert_eq!(rejections.len(), 10, "a rejection never occurred");

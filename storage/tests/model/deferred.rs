@@ -38,9 +38,7 @@ fn replay(database: &Path, log: &[(u64, Entry)], reads: ResponseReads) -> (Store
         if let Entry::Batch(proposals) = entry {
             let (term, index) = (*term, index as u64);
             let at = LogPosition { term, index };
-            store
-                .apply_batch(at, &encode_batch(proposals), &mut sink)
-                .unwrap();
+            store.apply_batch(at, &encode_batch(proposals), &mut sink).unwrap();
         } else {
             apply(&mut store, index, *term, entry);
         }
@@ -58,10 +56,7 @@ pub fn compare(directory: &Path, log: &[(u64, Entry)], expected: &[(CommandId, O
     assert_eq!(store.rolling_hash(), hash);
     let effects = |outcomes: &[(CommandId, Outcome)]| -> Vec<_> {
         let effect = |outcome: &Outcome| (outcome.revision, outcome.result.clone().err());
-        outcomes
-            .iter()
-            .map(|(id, outcome)| (*id, effect(outcome)))
-            .collect()
+        outcomes.iter().map(|(id, outcome)| (*id, effect(outcome))).collect()
     };
     assert_eq!(effects(&skipped), effects(expected));
 
@@ -84,12 +79,9 @@ pub fn compare(directory: &Path, log: &[(u64, Entry)], expected: &[(CommandId, O
 /// Checks that measuring `query` and reading it in batches give `expected`, with ample and with minimal
 /// memory.
 pub fn compare_batches(query: &RangeQuery, expected: &RangeResult) {
-    for (batch_bytes, entries, scratch_bytes) in [
-        (1, 1, 0),
-        (200, 2, 1 << 20),
-        (200, 9, 420),
-        (1 << 20, 999, 1 << 20),
-    ] {
+    for (batch_bytes, entries, scratch_bytes) in
+        [(1, 1, 0), (200, 2, 1 << 20), (200, 9, 420), (1 << 20, 999, 1 << 20)]
+    {
         let size = query.measure(scratch_bytes).unwrap();
         let (mut cursor, mut kvs) = (query.cursor(), Vec::new());
         loop {

@@ -69,13 +69,7 @@ fn span() -> impl Strategy<Value = (Bytes, Bytes)> {
 }
 
 fn value() -> impl Strategy<Value = Bytes> {
-    select(vec![
-        "",
-        "1",
-        "2",
-        "a longer value, so that batches of history differ",
-    ])
-    .prop_map(Bytes::from)
+    select(vec!["", "1", "2", "a longer value, so that batches of history differ"]).prop_map(Bytes::from)
 }
 
 /// See [`resolve_revision`].
@@ -103,30 +97,20 @@ fn resolve_revision(code: i64, model: &Model) -> i64 {
 
 fn put() -> impl Strategy<Value = Put> {
     let flag = || prop::bool::weighted(0.2);
-    (
-        key(),
-        value(),
-        select(&LEASES[..]),
-        prop::bool::ANY,
-        flag(),
-        flag(),
-    )
-        .prop_map(|(key, value, lease, prev_kv, ignore_value, ignore_lease)| Put {
+    (key(), value(), select(&LEASES[..]), prop::bool::ANY, flag(), flag()).prop_map(
+        |(key, value, lease, prev_kv, ignore_value, ignore_lease)| Put {
             key,
             value: if ignore_value { Bytes::new() } else { value },
             lease: if ignore_lease { 0 } else { lease },
             prev_kv,
             ignore_value,
             ignore_lease,
-        })
+        },
+    )
 }
 
 fn delete() -> impl Strategy<Value = DeleteRange> {
-    (span(), prop::bool::ANY).prop_map(|((key, range_end), prev_kv)| DeleteRange {
-        key,
-        range_end,
-        prev_kv,
-    })
+    (span(), prop::bool::ANY).prop_map(|((key, range_end), prev_kv)| DeleteRange { key, range_end, prev_kv })
 }
 
 fn range() -> impl Strategy<Value = Range> {
@@ -134,32 +118,26 @@ fn range() -> impl Strategy<Value = Range> {
     use SortTarget::*;
     let filter = || prop_oneof![6 => Just(0), 1 => revision()];
     (
-        (
-            span(),
-            -1..5_i64,
-            prop_oneof![3 => Just(0), 5 => revision(), 1 => 12..17_i64],
-        ),
+        (span(), -1..5_i64, prop_oneof![3 => Just(0), 5 => revision(), 1 => 12..17_i64]),
         select(vec![None, None, Ascend, Descend]),
         select(vec![Key, Key, Version, Create, Mod, Value]),
         (prop::bool::weighted(0.3), prop::bool::weighted(0.2)),
         [filter(), filter(), filter(), filter()],
     )
-        .prop_map(
-            |(((key, range_end), limit, revision), order, target, flags, filters)| Range {
-                key,
-                range_end,
-                limit,
-                revision,
-                sort_order: order,
-                sort_target: target,
-                keys_only: flags.0,
-                count_only: flags.1,
-                min_mod_revision: filters[0],
-                max_mod_revision: filters[1],
-                min_create_revision: filters[2],
-                max_create_revision: filters[3],
-            },
-        )
+        .prop_map(|(((key, range_end), limit, revision), order, target, flags, filters)| Range {
+            key,
+            range_end,
+            limit,
+            revision,
+            sort_order: order,
+            sort_target: target,
+            keys_only: flags.0,
+            count_only: flags.1,
+            min_mod_revision: filters[0],
+            max_mod_revision: filters[1],
+            min_create_revision: filters[2],
+            max_create_revision: filters[3],
+        })
 }
 
 fn compare() -> impl Strategy<Value = Compare> {
@@ -188,23 +166,11 @@ fn txn() -> impl Strategy<Value = Txn> {
         2 => delete().prop_map(TxnOp::DeleteRange),
     ];
     let op = leaf.prop_recursive(3, 12, 2, |op| {
-        (vec(compare(), 0..2), vec(op.clone(), 0..3), vec(op, 0..2)).prop_map(
-            |(compares, success, failure)| {
-                TxnOp::Txn(Txn {
-                    compares,
-                    success,
-                    failure,
-                })
-            },
-        )
+        (vec(compare(), 0..2), vec(op.clone(), 0..3), vec(op, 0..2))
+            .prop_map(|(compares, success, failure)| TxnOp::Txn(Txn { compares, success, failure }))
     });
-    (vec(compare(), 0..3), vec(op.clone(), 0..4), vec(op, 0..4)).prop_map(|(compares, success, failure)| {
-        Txn {
-            compares,
-            success,
-            failure,
-        }
-    })
+    (vec(compare(), 0..3), vec(op.clone(), 0..4), vec(op, 0..4))
+        .prop_map(|(compares, success, failure)| Txn { compares, success, failure })
 }
 
 /// A transaction whose first write could be done, and whose last operation is refused: nothing of it may
@@ -214,34 +180,14 @@ fn refused_txn() -> impl Strategy<Value = Txn> {
         let first_key = Bytes::from_static(KEYS[first]);
         let key = Bytes::from_static(KEYS[(first + step) % KEYS.len()]);
         let refused = match cause {
-            0 => TxnOp::Put(Put {
-                key,
-                lease: LEASE_NEVER_GRANTED,
-                ..Put::default()
-            }),
+            0 => TxnOp::Put(Put { key, lease: LEASE_NEVER_GRANTED, ..Put::default() }),
             // Refused unless the key exists.
-            1 => TxnOp::Put(Put {
-                key,
-                ignore_value: true,
-                ..Put::default()
-            }),
+            1 => TxnOp::Put(Put { key, ignore_value: true, ..Put::default() }),
             // Of the future: see [`resolve_revision`].
-            _ => TxnOp::Range(Range {
-                key,
-                revision: 10,
-                ..Range::default()
-            }),
+            _ => TxnOp::Range(Range { key, revision: 10, ..Range::default() }),
         };
-        let first = Put {
-            key: first_key,
-            value,
-            ..Put::default()
-        };
-        Txn {
-            compares: Vec::new(),
-            success: vec![TxnOp::Put(first), refused],
-            failure: Vec::new(),
-        }
+        let first = Put { key: first_key, value, ..Put::default() };
+        Txn { compares: Vec::new(), success: vec![TxnOp::Put(first), refused], failure: Vec::new() }
     })
 }
 
@@ -259,11 +205,7 @@ fn alarm() -> impl Strategy<Value = Command> {
     // Deactivations are common, or else most commands would meet an alarm.
     let action = select(vec![Get, Activate, Deactivate, Deactivate, Deactivate]);
     let kind = select(vec![AlarmKind::None, AlarmKind::NoSpace, AlarmKind::Corrupt]);
-    (action, 0..2_u64, kind).prop_map(|(action, member, alarm)| Command::Alarm {
-        action,
-        member,
-        alarm,
-    })
+    (action, 0..2_u64, kind).prop_map(|(action, member, alarm)| Command::Alarm { action, member, alarm })
 }
 
 fn command() -> impl Strategy<Value = Command> {
@@ -385,9 +327,7 @@ fn changes(ops: &[TxnOp]) -> Option<Changes> {
     let (mut puts, mut deletes): Changes = Default::default();
     // In this check a delete of everything from a key on is an inverted interval: it matches nothing.
     let is_deleted = |key: &Bytes, deletes: &[(Bytes, Bytes)]| {
-        deletes
-            .iter()
-            .any(|(start, end)| **end != b"\0"[..] && in_range(key, start, end))
+        deletes.iter().any(|(start, end)| **end != b"\0"[..] && in_range(key, start, end))
     };
     for op in ops {
         if let TxnOp::DeleteRange(delete) = op {

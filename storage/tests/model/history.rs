@@ -54,10 +54,7 @@ impl Model {
             bytes.extend(u64::from(revision.sub).to_be_bytes());
             if version.value.is_none() {
                 bytes.push(b't');
-                let kv = KeyValue {
-                    key,
-                    ..KeyValue::default()
-                };
+                let kv = KeyValue { key, ..KeyValue::default() };
                 bytes.extend(kv.to_bytes());
             } else {
                 bytes.extend(version.encode(key));
@@ -67,11 +64,7 @@ impl Model {
         for byte in bytes {
             crc ^= u32::from(byte);
             for _ in 0..8 {
-                crc = if crc & 1 == 1 {
-                    crc >> 1 ^ 0x82f6_3b78
-                } else {
-                    crc >> 1
-                };
+                crc = if crc & 1 == 1 { crc >> 1 ^ 0x82f6_3b78 } else { crc >> 1 };
             }
         }
         !crc

@@ -65,14 +65,8 @@ fn store_answers_as_the_model_does() {
 #[test]
 fn store_answers_as_the_model_does_after_a_compaction_at_a_delete() {
     let key = Bytes::from_static(b"a");
-    let put = Command::Put(Put {
-        key: key.clone(),
-        ..Put::default()
-    });
-    let delete = Command::DeleteRange(DeleteRange {
-        key,
-        ..DeleteRange::default()
-    });
+    let put = Command::Put(Put { key: key.clone(), ..Put::default() });
+    let delete = Command::DeleteRange(DeleteRange { key, ..DeleteRange::default() });
     let mut run = Run::new();
     for command in [put, delete, Command::Compact { revision: 3 }] {
         run.apply(vec![(command, false)]);
@@ -132,11 +126,7 @@ struct Run {
 fn open(database: PathBuf) -> Store {
     let options = StoreOptions {
         database,
-        cache: CacheBudget {
-            overlay: OVERLAY_BYTES,
-            event_ring: EVENT_RING_BYTES,
-            ..CacheBudget::default()
-        },
+        cache: CacheBudget { overlay: OVERLAY_BYTES, event_ring: EVENT_RING_BYTES, ..CacheBudget::default() },
     };
     Store::open(Arc::new(RealDisk::without_sync()), options).unwrap()
 }
@@ -146,9 +136,7 @@ fn apply(store: &mut Store, index: usize, term: u64, entry: &Entry) -> Told {
     let at = LogPosition { term, index };
     let mut told = Told::default();
     match entry {
-        Entry::Batch(proposals) => store
-            .apply_batch(at, &encode_batch(proposals), &mut told)
-            .unwrap(),
+        Entry::Batch(proposals) => store.apply_batch(at, &encode_batch(proposals), &mut told).unwrap(),
         Entry::Blank => store.apply_blank(at).unwrap(),
         Entry::Membership(members) => {
             let encoded = Bytes::from(format!("membership {index}"));
@@ -239,11 +227,7 @@ impl Run {
             }
             COVERAGE.command(&command);
             self.seq += 1;
-            let id = CommandId {
-                origin: 7,
-                session: self.session,
-                seq: self.seq,
-            };
+            let id = CommandId { origin: 7, session: self.session, seq: self.seq };
             proposals.push(Proposal { id, low, command });
             if again {
                 let earlier = self.seq as usize % proposals.len();
@@ -283,10 +267,7 @@ impl Run {
         let store = open(self.database.clone());
         self.replace_store(store);
         std::fs::remove_file(spare).unwrap();
-        let applied = self
-            .store
-            .applied()
-            .map_or(0, |applied| applied.index as usize + 1);
+        let applied = self.store.applied().map_or(0, |applied| applied.index as usize + 1);
         for (index, (term, entry)) in self.log.iter().enumerate().skip(applied) {
             apply(&mut self.store, index, *term, entry);
         }
@@ -318,11 +299,7 @@ impl Run {
                 Ok(())
             })
             .unwrap();
-        let leases = self
-            .model
-            .leases
-            .iter()
-            .map(|(id, ttl)| LeaseRow { id: *id, ttl: *ttl });
+        let leases = self.model.leases.iter().map(|(id, ttl)| LeaseRow { id: *id, ttl: *ttl });
         assert_eq!(batch.leases_put, leases.collect::<Vec<_>>());
         self.installs += 1;
         self.database = self.directory.path().join(format!("db{}", self.installs));
@@ -332,10 +309,7 @@ impl Run {
     }
 
     fn query(&self, range: &Range) {
-        let expected = self
-            .model
-            .check_revision(range.revision)
-            .map(|()| self.model.range(range));
+        let expected = self.model.check_revision(range.revision).map(|()| self.model.range(range));
         COVERAGE.read(&expected);
         assert_eq!(answer(self.reader.view().range(range)), expected, "{range:?}");
         // On Linux this takes another path through the database. It may give up, but must not return anything
@@ -353,9 +327,7 @@ impl Run {
         let Some((view, then)) = &self.held else {
             return;
         };
-        let named = u64::try_from(range.revision)
-            .ok()
-            .filter(|revision| *revision > 0);
+        let named = u64::try_from(range.revision).ok().filter(|revision| *revision > 0);
         let at = named.unwrap_or(then.revision);
         let got = answer(view.range(range));
         let cached = budget::without_waiting(|| view.range(range)).map(answer);
@@ -391,27 +363,11 @@ impl Run {
 
     fn hash_kv(&self, revision: i64) {
         let expected = self.model.check_revision(revision).map(|()| {
-            let at = if revision > 0 {
-                revision as u64
-            } else {
-                self.model.revision
-            };
-            (
-                self.model.hash_kv(at),
-                self.model.compacted,
-                at,
-                self.model.revision,
-            )
+            let at = if revision > 0 { revision as u64 } else { self.model.revision };
+            (self.model.hash_kv(at), self.model.compacted, at, self.model.revision)
         });
         let hash = answer(self.reader.hash_kv(revision));
-        let got = hash.map(|hash| {
-            (
-                hash.hash,
-                hash.compact_revision,
-                hash.hash_revision,
-                hash.revision,
-            )
-        });
+        let got = hash.map(|hash| (hash.hash, hash.compact_revision, hash.hash_revision, hash.revision));
         assert_eq!(got, expected);
     }
 
@@ -427,14 +383,8 @@ impl Run {
             assert_eq!(reader.lease_keys(id), Some(model.attached(id)));
         }
         assert_eq!(reader.alarms(), model.alarms.iter().copied().collect::<Vec<_>>());
-        assert_eq!(
-            reader.members(),
-            model.members.values().cloned().collect::<Vec<_>>()
-        );
-        assert_eq!(
-            reader.removed_members(),
-            model.removed.iter().copied().collect::<Vec<_>>()
-        );
+        assert_eq!(reader.members(), model.members.values().cloned().collect::<Vec<_>>());
+        assert_eq!(reader.removed_members(), model.removed.iter().copied().collect::<Vec<_>>());
         assert_eq!(reader.cluster_version(), model.cluster_version);
         for (key, versions) in &model.keys {
             for version in versions {
@@ -447,10 +397,7 @@ impl Run {
         }
         let mut memberships = self.log.iter().enumerate().rev();
         let newest = memberships.find(|(_, (_, entry))| matches!(entry, Entry::Membership(_)));
-        let newest = newest.map(|(index, (term, _))| LogPosition {
-            term: *term,
-            index: index as u64,
-        });
+        let newest = newest.map(|(index, (term, _))| LogPosition { term: *term, index: index as u64 });
         assert_eq!(self.store.membership().and_then(|(at, _)| at), newest);
         self.compare_ring();
     }

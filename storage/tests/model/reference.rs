@@ -108,16 +108,10 @@ impl Model {
         };
         if !self.pending.is_empty() {
             self.revision += 1;
-            self.events.push(EventBatch {
-                revision: self.revision,
-                events: std::mem::take(&mut self.pending),
-            });
+            self.events
+                .push(EventBatch { revision: self.revision, events: std::mem::take(&mut self.pending) });
         }
-        Some(Outcome {
-            revision: self.revision,
-            term,
-            result,
-        })
+        Some(Outcome { revision: self.revision, term, result })
     }
 
     fn is_first_copy(&mut self, proposal: &Proposal) -> bool {
@@ -127,10 +121,7 @@ impl Model {
             return false;
         }
         if id.session > session.session {
-            *session = Session {
-                session: id.session,
-                ..Session::default()
-            };
+            *session = Session { session: id.session, ..Session::default() };
         }
         session.low = session.low.max(proposal.low);
         id.seq >= session.low && session.applied.insert(id.seq)
@@ -196,16 +187,10 @@ impl Model {
                 }
                 Ok(Applied::LeaseRevoke)
             }
-            Command::Alarm {
-                action,
-                member,
-                alarm,
-            } => Ok(Applied::Alarm(self.alarm(*action, *member, *alarm))),
-            Command::PublishMember {
-                id,
-                name,
-                client_urls,
-            } => {
+            Command::Alarm { action, member, alarm } => {
+                Ok(Applied::Alarm(self.alarm(*action, *member, *alarm)))
+            }
+            Command::PublishMember { id, name, client_urls } => {
                 let member = self.members.get_mut(id).ok_or(Rejected::MemberNotFound)?;
                 member.name.clone_from(name);
                 member.client_urls.clone_from(client_urls);
@@ -236,12 +221,7 @@ impl Model {
     fn alarm(&mut self, action: AlarmAction, member: u64, kind: AlarmKind) -> Vec<(u64, AlarmKind)> {
         match action {
             AlarmAction::Get if kind == AlarmKind::None => self.alarms.iter().copied().collect(),
-            AlarmAction::Get => self
-                .alarms
-                .iter()
-                .copied()
-                .filter(|alarm| alarm.1 == kind)
-                .collect(),
+            AlarmAction::Get => self.alarms.iter().copied().filter(|alarm| alarm.1 == kind).collect(),
             AlarmAction::Activate if kind == AlarmKind::None => vec![],
             AlarmAction::Activate => {
                 self.alarms.insert((member, kind));
@@ -254,19 +234,14 @@ impl Model {
 
     /// Keys attached to a lease, sorted.
     pub fn attached(&self, lease: i64) -> Vec<Bytes> {
-        let keys = self
-            .keys
-            .keys()
-            .filter(|key| self.live(key).is_some_and(|version| version.lease == lease));
+        let keys =
+            self.keys.keys().filter(|key| self.live(key).is_some_and(|version| version.lease == lease));
         keys.cloned().collect()
     }
 
     /// The newest version of a key, if it is alive.
     fn live(&self, key: &[u8]) -> Option<&Version> {
-        self.keys
-            .get(key)?
-            .last()
-            .filter(|version| version.value.is_some())
+        self.keys.get(key)?.last().filter(|version| version.value.is_some())
     }
 
     fn next_revision(&self) -> Revision {
@@ -295,9 +270,7 @@ impl Model {
             create: old.map_or(revision.main, |old| old.create),
             version: old.map_or(1, |old| old.version + 1),
             value: Some(kept_value.unwrap_or_else(|| put.value.clone())),
-            lease: old
-                .filter(|_| put.ignore_lease)
-                .map_or(put.lease, |old| old.lease),
+            lease: old.filter(|_| put.ignore_lease).map_or(put.lease, |old| old.lease),
         };
         self.record(&put.key, EventKind::Put, version, old.map(|old| old.revision));
         old.filter(|_| put.prev_kv).map(|old| old.encode(&put.key))
@@ -305,13 +278,8 @@ impl Model {
 
     fn delete_key(&mut self, key: &Bytes) -> Option<Version> {
         let before = self.live(key)?.clone();
-        let tombstone = Version {
-            revision: self.next_revision(),
-            create: 0,
-            version: 0,
-            value: None,
-            lease: 0,
-        };
+        let tombstone =
+            Version { revision: self.next_revision(), create: 0, version: 0, value: None, lease: 0 };
         self.record(key, EventKind::Delete, tombstone, Some(before.revision));
         Some(before)
     }
@@ -356,10 +324,7 @@ impl Model {
         self.compacted = revision;
         let compacted = revision as u64;
         for versions in self.keys.values_mut() {
-            let newest = versions
-                .iter()
-                .rev()
-                .find(|version| version.revision.main <= compacted);
+            let newest = versions.iter().rev().find(|version| version.revision.main <= compacted);
             let newest = newest.map(|version| version.revision);
             versions.retain(|version| {
                 let main = version.revision.main;
@@ -373,15 +338,9 @@ impl Model {
 
     /// The pairs of a range as of a revision, in key order.
     fn visible(&self, key: &[u8], range_end: &[u8], at: u64) -> Vec<(&Bytes, &Version)> {
-        let keys = self
-            .keys
-            .iter()
-            .filter(|(candidate, _)| in_range(candidate, key, range_end));
+        let keys = self.keys.iter().filter(|(candidate, _)| in_range(candidate, key, range_end));
         let then = keys.filter_map(|(key, versions)| {
-            let version = versions
-                .iter()
-                .rev()
-                .find(|version| version.revision.main <= at)?;
+            let version = versions.iter().rev().find(|version| version.revision.main <= at)?;
             version.value.is_some().then_some((key, version))
         });
         then.collect()
@@ -402,18 +361,11 @@ impl Model {
     /// transaction's own changes.
     pub fn range(&self, range: &Range) -> RangeResult {
         let present = self.revision + u64::from(!self.pending.is_empty());
-        let at = if range.revision > 0 {
-            range.revision as u64
-        } else {
-            present
-        };
+        let at = if range.revision > 0 { range.revision as u64 } else { present };
         let mut pairs = self.visible(&range.key, &range.range_end, at);
         let count = pairs.len() as u64;
         if range.count_only {
-            return RangeResult {
-                count,
-                ..RangeResult::default()
-            };
+            return RangeResult { count, ..RangeResult::default() };
         }
         let filters = [
             range.min_mod_revision,
@@ -457,11 +409,7 @@ impl Model {
             }
             version.encode(key)
         };
-        RangeResult {
-            kvs: pairs.into_iter().map(encode).collect(),
-            more,
-            count,
-        }
+        RangeResult { kvs: pairs.into_iter().map(encode).collect(), more, count }
     }
 
     /// Runs a transaction on a copy of the state, so that a rejection changes nothing.
@@ -481,10 +429,7 @@ impl Model {
             TxnOp::Txn(nested) => Some(self.plan(nested)),
             _ => None,
         });
-        Plan {
-            succeeded,
-            nested: nested.collect(),
-        }
+        Plan { succeeded, nested: nested.collect() }
     }
 
     /// Evaluates one comparison.
@@ -508,13 +453,8 @@ impl Model {
             })
         };
         if pairs.is_empty() {
-            let absent = Version {
-                revision: Revision::new(0, 0),
-                create: 0,
-                version: 0,
-                value: None,
-                lease: 0,
-            };
+            let absent =
+                Version { revision: Revision::new(0, 0), create: 0, version: 0, value: None, lease: 0 };
             return !matches!(compare.operand, CompareOperand::Value(_)) && satisfies(&absent);
         }
         pairs.into_iter().all(|(_, version)| satisfies(version))
@@ -523,11 +463,7 @@ impl Model {
     /// Checks the operations of the chosen path against the state before the transaction.
     fn check_txn(&self, txn: &Txn, plan: &Plan) -> Result<(), Rejected> {
         let mut nested = plan.nested.iter();
-        for op in if plan.succeeded {
-            &txn.success
-        } else {
-            &txn.failure
-        } {
+        for op in if plan.succeeded { &txn.success } else { &txn.failure } {
             match op {
                 TxnOp::Range(range) if range.revision == 0 => {}
                 TxnOp::Range(range) if range.revision > self.revision as i64 => {
@@ -547,11 +483,7 @@ impl Model {
     fn run(&mut self, txn: &Txn, plan: &Plan) -> Result<TxnApplied, Rejected> {
         let mut nested = plan.nested.iter();
         let mut responses = Vec::new();
-        for op in if plan.succeeded {
-            &txn.success
-        } else {
-            &txn.failure
-        } {
+        for op in if plan.succeeded { &txn.success } else { &txn.failure } {
             let response = match op {
                 TxnOp::Range(range) => TxnOpApplied::Range {
                     revision: self.revision + u64::from(!self.pending.is_empty()),
@@ -560,10 +492,7 @@ impl Model {
                 TxnOp::Put(put) => {
                     self.check_put(put)?;
                     let prev_kv = self.put(put);
-                    TxnOpApplied::Put {
-                        revision: self.revision + 1,
-                        prev_kv,
-                    }
+                    TxnOpApplied::Put { revision: self.revision + 1, prev_kv }
                 }
                 TxnOp::DeleteRange(delete) => {
                     let deleted = self.delete(delete);
@@ -576,9 +505,6 @@ impl Model {
             };
             responses.push(response);
         }
-        Ok(TxnApplied {
-            succeeded: plan.succeeded,
-            responses,
-        })
+        Ok(TxnApplied { succeeded: plan.succeeded, responses })
     }
 }

@@ -18,16 +18,8 @@ pub struct Architecture {
 
 impl Architecture {
     pub const ALL: [Self; 2] = [
-        Self {
-            name: "amd64",
-            machine: "x86_64",
-            elf: 62,
-        },
-        Self {
-            name: "arm64",
-            machine: "aarch64",
-            elf: 183,
-        },
+        Self { name: "amd64", machine: "x86_64", elf: 62 },
+        Self { name: "arm64", machine: "aarch64", elf: 183 },
     ];
 
     pub fn named(name: &str) -> Result<Self> {
@@ -37,12 +29,8 @@ impl Architecture {
 
     /// Returns the architecture of the program with these `contents`; `None` for any other file.
     pub fn of_program(contents: &[u8]) -> Option<Self> {
-        let machine = contents
-            .get(18..20)
-            .filter(|_| contents.starts_with(b"\x7fELF"))?;
-        Self::ALL
-            .into_iter()
-            .find(|known| known.elf.to_le_bytes() == machine)
+        let machine = contents.get(18..20).filter(|_| contents.starts_with(b"\x7fELF"))?;
+        Self::ALL.into_iter().find(|known| known.elf.to_le_bytes() == machine)
     }
 
     pub fn is_native(self) -> bool {
@@ -56,11 +44,7 @@ impl Architecture {
 
     /// Returns the name of a program of GCC or binutils for this architecture.
     pub fn tool(self, name: &str) -> String {
-        if self.is_native() {
-            name.to_owned()
-        } else {
-            format!("{}-linux-gnu-{name}", self.machine)
-        }
+        if self.is_native() { name.to_owned() } else { format!("{}-linux-gnu-{name}", self.machine) }
     }
 
     /// Returns a command that runs `program`, under qemu-user if need be.
@@ -91,16 +75,9 @@ impl Architecture {
             );
         }
         let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
-        let libraries = rustc
-            .args(["--print", "target-libdir", "--target", &self.target()])
-            .output()?
-            .stdout;
+        let libraries = rustc.args(["--print", "target-libdir", "--target", &self.target()]).output()?.stdout;
         let has_std = Path::new(String::from_utf8(libraries)?.trim()).is_dir();
-        ensure!(
-            has_std,
-            "Rust's standard library is missing; run `rustup target add {}`",
-            self.target()
-        );
+        ensure!(has_std, "Rust's standard library is missing; run `rustup target add {}`", self.target());
         Ok(())
     }
 }
@@ -108,12 +85,7 @@ impl Architecture {
 /// Whether `program` is on `PATH`.
 pub fn exists(program: &str) -> bool {
     let mut command = Command::new(program);
-    command
-        .arg("--help")
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok()
+    command.arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
 }
 
 #[cfg(test)]
@@ -124,10 +96,7 @@ mod tests {
     fn a_program_names_its_architecture() {
         let own = std::fs::read(std::env::current_exe().unwrap()).unwrap();
         assert!(Architecture::of_program(&own).unwrap().is_native());
-        assert_eq!(
-            Architecture::of_program(b"#!/bin/sh\nexec something else\n"),
-            None
-        );
+        assert_eq!(Architecture::of_program(b"#!/bin/sh\nexec something else\n"), None);
         assert_eq!(Architecture::of_program(b"\x7fELF"), None);
     }
 }

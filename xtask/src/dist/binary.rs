@@ -45,9 +45,7 @@ pub struct Binary {
 impl Binary {
     /// Runs and strips the binary at `path`.
     pub fn inspect(path: &Path) -> Result<Self> {
-        let path = path
-            .canonicalize()
-            .with_context(|| format!("no server at {}", path.display()))?;
+        let path = path.canonicalize().with_context(|| format!("no server at {}", path.display()))?;
         let architecture = Architecture::of_program(&read(&path)?);
         let architecture =
             architecture.with_context(|| format!("{} is no program for amd64 or arm64", path.display()))?;
@@ -60,12 +58,7 @@ impl Binary {
         let version = field("Kelson Version: ")?;
         let scratch = tempfile::tempdir()?;
         let stripped = scratch.path().join("kelson");
-        succeed(
-            Command::new(architecture.tool("objcopy"))
-                .arg("--strip-debug")
-                .arg(&path)
-                .arg(&stripped),
-        )?;
+        succeed(Command::new(architecture.tool("objcopy")).arg("--strip-debug").arg(&path).arg(&stripped))?;
         Ok(Self {
             contents: read(&stripped)?,
             modified: u64::try_from(path.metadata()?.mtime())?,
@@ -121,12 +114,8 @@ impl Binary {
 /// Returns the copyright notices of the C library and of GCC's runtime, which are linked into the server or
 /// copied with it, by the names of their Debian packages. It is empty on other distributions.
 pub fn notices() -> Vec<(&'static str, Vec<u8>)> {
-    let notice = |package| {
-        Some((
-            package,
-            std::fs::read(format!("/usr/share/doc/{package}/copyright")).ok()?,
-        ))
-    };
+    let notice =
+        |package| Some((package, std::fs::read(format!("/usr/share/doc/{package}/copyright")).ok()?));
     ["libc6", "libgcc-s1"].into_iter().filter_map(notice).collect()
 }
 
@@ -141,39 +130,23 @@ pub fn libraries(program: &Path) -> Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let is_native = Architecture::of_program(&read(program)?).is_some_and(Architecture::is_native);
-    ensure!(
-        is_native,
-        "{} is for another architecture, so it must be static",
-        program.display()
-    );
+    ensure!(is_native, "{} is for another architecture, so it must be static", program.display());
     let listing = output(Command::new("ldd").arg(program))?;
-    ensure!(
-        !listing.contains("not found"),
-        "{} lacks a library:\n{listing}",
-        program.display()
-    );
+    ensure!(!listing.contains("not found"), "{} lacks a library:\n{listing}", program.display());
     let paths = listing.split_whitespace().filter(|word| word.starts_with('/'));
     Ok(paths.map(str::to_owned).collect())
 }
 
 fn headers(program: &Path) -> Result<String> {
     let architecture = Architecture::of_program(&read(program)?);
-    let objdump = architecture.map_or_else(
-        || "objdump".to_owned(),
-        |architecture| architecture.tool("objdump"),
-    );
+    let objdump =
+        architecture.map_or_else(|| "objdump".to_owned(), |architecture| architecture.tool("objdump"));
     output(Command::new(objdump).arg("--private-headers").arg(program))
 }
 
 fn output(command: &mut Command) -> Result<String> {
-    let output = command
-        .output()
-        .with_context(|| format!("cannot run {command:?}"))?;
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
     let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "{command:?} ended with {}: {complaint}",
-        output.status
-    );
+    ensure!(output.status.success(), "{command:?} ended with {}: {complaint}", output.status);
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -17,11 +17,7 @@ pub fn server(root: &Path, architecture: Architecture, profiled: bool) -> Result
     if profiled && architecture.is_native() {
         let directory = root.join("target/profiled");
         cargo.args(["run", "--locked", "--release", "--package", "kelson-bench", "--"]);
-        succeed(
-            cargo
-                .args(["build", "--fall-back", "true", "--static", "true", "--dir"])
-                .arg(&directory),
-        )?;
+        succeed(cargo.args(["build", "--fall-back", "true", "--static", "true", "--dir"]).arg(&directory))?;
         return Ok(directory.join("kelson"));
     }
     let (target, directory) = (architecture.target(), root.join("target"));
@@ -35,14 +31,9 @@ pub fn server(root: &Path, architecture: Architecture, profiled: bool) -> Result
         &target,
     ]);
     // Added to the workspace's own flags, which the variable would replace.
-    cargo
-        .env_remove("RUSTFLAGS")
-        .args(["--config", r#"build.rustflags=["-Ctarget-feature=+crt-static"]"#]);
+    cargo.env_remove("RUSTFLAGS").args(["--config", r#"build.rustflags=["-Ctarget-feature=+crt-static"]"#]);
     if !architecture.is_native() {
-        cargo.args([
-            "--config",
-            &format!("target.{target}.linker={:?}", architecture.tool("gcc")),
-        ]);
+        cargo.args(["--config", &format!("target.{target}.linker={:?}", architecture.tool("gcc"))]);
     }
     succeed(cargo.arg("--target-dir").arg(&directory))?;
     Ok(directory.join(target).join("packaged/kelson"))
@@ -51,10 +42,6 @@ pub fn server(root: &Path, architecture: Architecture, profiled: bool) -> Result
 /// Builds `etcdctl` and `etcdutl` from their Go modules. Returns the directory with both, and with their
 /// `LICENSE`.
 pub fn etcd_tools(root: &Path, architecture: Architecture) -> Result<PathBuf> {
-    succeed(
-        Command::new(root.join(".ci/fetch-etcd"))
-            .arg("tools")
-            .env("GOARCH", architecture.name),
-    )?;
+    succeed(Command::new(root.join(".ci/fetch-etcd")).arg("tools").env("GOARCH", architecture.name))?;
     Ok(root.join("target/peers").join(architecture.name))
 }

@@ -17,12 +17,7 @@ fn unpack(package: &[u8], script: &str, directory: &str) -> String {
     let output = shell(scratch.path(), script);
     let notices = fs::read_to_string(scratch.path().join(directory).join(CRATE_NOTICES)).unwrap();
     // The copyright holders of AWS-LC, zstd, jemalloc and one crate.
-    for holder in [
-        "Amazon.com",
-        "Meta Platforms",
-        "Jason Evans",
-        "Tokio Contributors",
-    ] {
+    for holder in ["Amazon.com", "Meta Platforms", "Jason Evans", "Tokio Contributors"] {
         assert!(notices.contains(holder), "the notices lack {holder}");
     }
     output
@@ -50,10 +45,7 @@ fn the_tarball_and_the_debian_package_have_the_completions() {
     assert_eq!(unpack(&package, script, "kelson").trim_end(), expected);
     let package = deb::build(&workspace(), &binary).unwrap();
     let script = "ar x package; tar -xzf data.tar.gz; cd usr/share; cat bash-completion/*/kelson fish/*/kelson.fish zsh/*/_kelson";
-    assert_eq!(
-        unpack(&package, script, "usr/share/doc/kelson").trim_end(),
-        expected
-    );
+    assert_eq!(unpack(&package, script, "usr/share/doc/kelson").trim_end(), expected);
 }
 
 #[test]
@@ -71,9 +63,5 @@ fn the_dockerfile_installs_the_notices() {
     assert!(dockerfile.contains(&format!(" {CRATE_NOTICES} /out/usr/share/doc/kelson/ ")));
     let musl = "deploy/docker/musl-copyright";
     assert!(dockerfile.contains(&format!(" {musl} /out/usr/share/doc/musl/")));
-    assert!(
-        fs::read_to_string(workspace().join(musl))
-            .unwrap()
-            .contains("Rich Felker")
-    );
+    assert!(fs::read_to_string(workspace().join(musl)).unwrap().contains("Rich Felker"));
 }

@@ -18,41 +18,17 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
     let source = |path: &str| read(&root.join(path));
     let mut data = Tree::new(binary.modified);
     data.file("usr/bin/kelson", 0o755, &binary.contents);
-    data.file(
-        "usr/bin/kelson-move",
-        0o755,
-        source("deploy/systemd/kelson-move")?,
-    );
-    data.file(
-        "lib/systemd/system/kelson.service",
-        0o644,
-        source("deploy/systemd/kelson.service")?,
-    );
+    data.file("usr/bin/kelson-move", 0o755, source("deploy/systemd/kelson-move")?);
+    data.file("lib/systemd/system/kelson.service", 0o644, source("deploy/systemd/kelson.service")?);
     // This is not a conffile, so that dpkg never asks about the copy that `kelson cluster` may have written.
-    data.file(
-        "etc/needrestart/conf.d/kelson.conf",
-        0o644,
-        source("deploy/debian/needrestart.conf")?,
-    );
-    data.file(
-        "usr/share/man/man1/kelson.1.gz",
-        0o644,
-        gzip(manual::page(binary).as_bytes())?,
-    );
+    data.file("etc/needrestart/conf.d/kelson.conf", 0o644, source("deploy/debian/needrestart.conf")?);
+    data.file("usr/share/man/man1/kelson.1.gz", 0o644, gzip(manual::page(binary).as_bytes())?);
     for ((_, path), script) in COMPLETIONS.iter().zip(&binary.completions) {
         data.file(&format!("usr/share/{path}"), 0o644, script);
     }
     data.file("usr/share/doc/kelson/copyright", 0o644, source("LICENSE")?);
-    data.file(
-        "usr/share/doc/kelson/changelog.gz",
-        0o644,
-        gzip(&source("CHANGELOG.md")?)?,
-    );
-    data.file(
-        &format!("usr/share/doc/kelson/{CRATE_NOTICES}"),
-        0o644,
-        source(CRATE_NOTICES)?,
-    );
+    data.file("usr/share/doc/kelson/changelog.gz", 0o644, gzip(&source("CHANGELOG.md")?)?);
+    data.file(&format!("usr/share/doc/kelson/{CRATE_NOTICES}"), 0o644, source(CRATE_NOTICES)?);
     for (package, text) in notices() {
         data.file(&format!("usr/share/doc/kelson/copyright.{package}"), 0o644, text);
     }
@@ -78,11 +54,7 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
     ] {
         // Name, modification time, owner, group, mode and size. Members start at even offsets.
         let (modified, size) = (binary.modified, contents.len());
-        writeln!(
-            package,
-            "{name:<16}{modified:<12}{:<6}{:<6}{:<8}{size:<10}`",
-            0, 0, 100_644
-        )?;
+        writeln!(package, "{name:<16}{modified:<12}{:<6}{:<6}{:<8}{size:<10}`", 0, 0, 100_644)?;
         package.extend(contents);
         package.resize(package.len().next_multiple_of(2), b'\n');
     }
@@ -90,9 +62,7 @@ pub fn build(root: &Path, binary: &Binary) -> Result<Vec<u8>> {
 }
 
 fn control_file(binary: &Binary, installed_bytes: usize) -> Result<String> {
-    let libraries = binary
-        .minimum_glibc()?
-        .map(|version| format!("libc6 (>= {version}), libgcc-s1, "));
+    let libraries = binary.minimum_glibc()?.map(|version| format!("libc6 (>= {version}), libgcc-s1, "));
     Ok(format!(
         "Package: kelson
 Version: {version}

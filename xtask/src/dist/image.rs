@@ -36,20 +36,11 @@ pub fn build<'b>(
     etcd_tools: Option<&Path>,
     programs: &[PathBuf],
 ) -> Result<Image<'b>> {
-    let tools = etcd_tools
-        .iter()
-        .flat_map(|directory| ["etcdctl", "etcdutl"].map(|name| directory.join(name)));
-    let mut tree = file_system(
-        root,
-        binary,
-        &Vec::from_iter(tools.chain(programs.iter().cloned())),
-    )?;
+    let tools =
+        etcd_tools.iter().flat_map(|directory| ["etcdctl", "etcdutl"].map(|name| directory.join(name)));
+    let mut tree = file_system(root, binary, &Vec::from_iter(tools.chain(programs.iter().cloned())))?;
     if let Some(directory) = etcd_tools {
-        tree.file(
-            "usr/share/doc/etcd/copyright",
-            0o644,
-            read(&directory.join("LICENSE"))?,
-        );
+        tree.file("usr/share/doc/etcd/copyright", 0o644, read(&directory.join("LICENSE"))?);
     }
     let layer = tree.tar()?;
     let config = json!({
@@ -70,11 +61,7 @@ pub fn build<'b>(
         },
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", sha256(&layer))]},
     });
-    Ok(Image {
-        binary,
-        config,
-        layer: gzip(&layer)?,
-    })
+    Ok(Image { binary, config, layer: gzip(&layer)? })
 }
 
 /// Returns the archive of `images` under one tag. Several make a multi-architecture image.
@@ -83,11 +70,7 @@ pub fn archive(images: &[Image<'_>]) -> Result<Vec<u8>> {
     let (mut archive, tag) = (Tree::new(binary.modified), binary.image_tag());
     let mut manifests = Vec::new();
     for image in images {
-        let (config_path, config) = blob(
-            &mut archive,
-            "config.v1+json",
-            image.config.to_string().as_bytes(),
-        );
+        let (config_path, config) = blob(&mut archive, "config.v1+json", image.config.to_string().as_bytes());
         let (layer_path, layer) = blob(&mut archive, "layer.v1.tar+gzip", &image.layer);
         let manifest = json!({
             "schemaVersion": 2,
@@ -117,11 +100,7 @@ pub fn archive(images: &[Image<'_>]) -> Result<Vec<u8>> {
         "io.containerd.image.name": format!("docker.io/library/kelson:{tag}"),
     });
     archive.file("index.json", 0o644, index(&[tagged]));
-    archive.file(
-        "oci-layout",
-        0o644,
-        json!({"imageLayoutVersion": "1.0.0"}).to_string(),
-    );
+    archive.file("oci-layout", 0o644, json!({"imageLayoutVersion": "1.0.0"}).to_string());
     archive.tar()
 }
 
@@ -164,16 +143,8 @@ fn file_system(root: &Path, binary: &Binary, programs: &[PathBuf]) -> Result<Tre
     }
     tree.file("usr/local/bin/kelson", 0o755, &binary.contents);
     tree.symlink("usr/local/bin/etcd", "kelson");
-    tree.file(
-        "usr/share/doc/kelson/copyright",
-        0o644,
-        read(&root.join("LICENSE"))?,
-    );
-    tree.file(
-        &format!("usr/share/doc/kelson/{CRATE_NOTICES}"),
-        0o644,
-        read(&root.join(CRATE_NOTICES))?,
-    );
+    tree.file("usr/share/doc/kelson/copyright", 0o644, read(&root.join("LICENSE"))?);
+    tree.file(&format!("usr/share/doc/kelson/{CRATE_NOTICES}"), 0o644, read(&root.join(CRATE_NOTICES))?);
     tree.file("etc/nsswitch.conf", 0o644, "hosts: files dns\n");
     match public_roots()? {
         Some(roots) => tree.file("etc/ssl/certs/ca-certificates.crt", 0o644, roots),
@@ -191,9 +162,7 @@ fn public_roots() -> Result<Option<Vec<u8>>> {
     let Ok(entries) = fs::read_dir(PUBLIC_ROOTS) else {
         return Ok(None);
     };
-    let mut paths = entries
-        .map(|entry| Ok(entry?.path()))
-        .collect::<Result<Vec<_>>>()?;
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     paths.sort();
     let certificates = paths.iter().map(|path| read(path)).collect::<Result<Vec<_>>>()?;
     Ok(Some(certificates.join(&b'\n')))

@@ -19,19 +19,12 @@ fn install(root: &Path, version: u32) -> Command {
     let script = root.join("deploy/install-tuned");
     write_program(&script, include_str!("../../../deploy/install-tuned"));
     let profile_tool = format!("echo '  LLVM version {version}.0.1'");
-    for (name, text) in [
-        ("rustc", RUSTC),
-        ("cargo", CARGO),
-        ("llvm-profdata", &profile_tool),
-    ] {
+    for (name, text) in [("rustc", RUSTC), ("cargo", CARGO), ("llvm-profdata", &profile_tool)] {
         // A copy by another process has no handle that a test on another thread could inherit and keep open.
         let draft = root.join("draft");
         write_program(&draft, &format!("#!/bin/sh\n{text}\n"));
-        let copied = Command::new("install")
-            .arg("-D")
-            .arg(&draft)
-            .arg(root.join("tools").join(name))
-            .status();
+        let copied =
+            Command::new("install").arg("-D").arg(&draft).arg(root.join("tools").join(name)).status();
         assert!(copied.unwrap().success());
     }
     let mut command = Command::new("bash");
@@ -48,10 +41,7 @@ fn a_missing_tool_is_named_before_anything_is_compiled() {
     let root = tempfile::tempdir().unwrap();
     let output = install(root.path(), 21).output().unwrap();
     let message = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        message.contains("Run 'rustup component add llvm-tools'"),
-        "{output:?}"
-    );
+    assert!(message.contains("Run 'rustup component add llvm-tools'"), "{output:?}");
     assert_eq!(output.status.code(), Some(1));
     assert!(!root.path().join("target").exists());
 }

@@ -33,11 +33,7 @@ The manual.
 pub fn page(binary: &Binary) -> String {
     let title = format!(".TH KELSON 1 \"\" \"Kelson {}\"\n.nh\n.ad l\n", binary.version);
     let (_, commands) = binary.commands.split_once("\n\n").unwrap_or_default();
-    format!(
-        "{title}{HEAD}{}{}{TAIL}",
-        sections(&binary.help),
-        sections(commands)
-    )
+    format!("{title}{HEAD}{}{}{TAIL}", sections(&binary.help), sections(commands))
 }
 
 /// Converts the help text: a heading ends with a colon, an item is indented by 2, and its description by 4 or
@@ -45,11 +41,7 @@ pub fn page(binary: &Binary) -> String {
 fn sections(help: &str) -> String {
     let convert = |line: &str| {
         // `\&` keeps a leading period or apostrophe from being read as a request.
-        let text = line
-            .trim_start()
-            .replace('\\', r"\e")
-            .replace('-', r"\-")
-            .replace('\'', r"\(aq");
+        let text = line.trim_start().replace('\\', r"\e").replace('-', r"\-").replace('\'', r"\(aq");
         match (line.len() - line.trim_start().len(), text.strip_suffix(':')) {
             (0, Some(heading)) => format!(".SH {}\n", heading.to_uppercase()),
             (0, None) => format!(".PP\n\\&{text}\n"),
@@ -60,10 +52,7 @@ fn sections(help: &str) -> String {
             _ => format!("\\&{text}\n"),
         }
     };
-    help.lines()
-        .filter(|line| !line.is_empty())
-        .map(convert)
-        .collect()
+    help.lines().filter(|line| !line.is_empty()).map(convert).collect()
 }
 
 #[cfg(test)]
@@ -74,13 +63,7 @@ mod tests {
     fn the_help_text_becomes_sections_and_tagged_paragraphs() {
         assert_eq!(sections("  dev    Start.\n"), ".TP\n\\fBdev\\fR\n\\&Start.\n");
         let page = sections(&kelson_member::config::flags::usage::usage());
-        assert!(
-            page.starts_with(".SH USAGE\n.TP\n\\fBkelson [flags]\\fR\n\\&Start a member.\n"),
-            "{page}"
-        );
-        assert!(
-            page.contains(".TP\n\\fB\\-\\-name \\(aqdefault\\(aq\\fR\n"),
-            "{page}"
-        );
+        assert!(page.starts_with(".SH USAGE\n.TP\n\\fBkelson [flags]\\fR\n\\&Start a member.\n"), "{page}");
+        assert!(page.contains(".TP\n\\fB\\-\\-name \\(aqdefault\\(aq\\fR\n"), "{page}");
     }
 }

@@ -64,9 +64,7 @@ impl Options {
     /// minutes.
     fn to_build(&self) -> Result<Vec<Architecture>> {
         if !self.architectures.is_empty() || !self.binaries.is_empty() {
-            self.architectures
-                .iter()
-                .try_for_each(|architecture| architecture.check_tools())?;
+            self.architectures.iter().try_for_each(|architecture| architecture.check_tools())?;
             let distinct: BTreeSet<Architecture> = self.architectures.iter().copied().collect();
             return Ok(distinct.into_iter().collect());
         }
@@ -81,10 +79,7 @@ impl Options {
         if self.etcd_tools == When::Never || architecture::exists("go") {
             return Ok(self.etcd_tools != When::Never);
         }
-        ensure!(
-            self.etcd_tools == When::Auto,
-            "etcdctl and etcdutl need Go, which is not installed"
-        );
+        ensure!(self.etcd_tools == When::Auto, "etcdctl and etcdutl need Go, which is not installed");
         eprintln!("warning: the image gets no etcdctl and etcdutl, because Go is not installed");
         Ok(false)
     }
@@ -105,15 +100,9 @@ pub fn run(options: &Options) -> Result<()> {
     for path in paths {
         let binary = Binary::inspect(&path)?;
         let name = binary.architecture.name;
-        ensure!(
-            binaries.insert(name, binary).is_none(),
-            "there are two servers for {name}"
-        );
+        ensure!(binaries.insert(name, binary).is_none(), "there are two servers for {name}");
     }
-    let first = binaries
-        .values()
-        .next()
-        .context("there is no server to package")?;
+    let first = binaries.values().next().context("there is no server to package")?;
     let version = &first.version;
     ensure!(
         binaries.values().all(|binary| binary.version == *version),
@@ -133,14 +122,8 @@ pub fn run(options: &Options) -> Result<()> {
         let tools = adds_etcd_tools.then(|| build::etcd_tools(&root, binary.architecture));
         let image = image::build(&root, binary, tools.transpose()?.as_deref(), &options.programs)?;
         add(format!("{name}.tar.gz"), tarball(&root, binary, &name)?)?;
-        add(
-            format!("kelson_{version}_{architecture}.deb"),
-            deb::build(&root, binary)?,
-        )?;
-        add(
-            format!("{name}.oci.tar"),
-            image::archive(std::slice::from_ref(&image))?,
-        )?;
+        add(format!("kelson_{version}_{architecture}.deb"), deb::build(&root, binary)?)?;
+        add(format!("{name}.oci.tar"), image::archive(std::slice::from_ref(&image))?)?;
         images.push(image);
     }
     if images.len() > 1 {
@@ -166,14 +149,7 @@ fn tarball(root: &Path, binary: &Binary, name: &str) -> Result<Vec<u8>> {
     for ((shell, _), script) in COMPLETIONS.iter().zip(&binary.completions) {
         tree.file(&format!("{name}/completions/kelson.{shell}"), 0o644, script);
     }
-    for file in [
-        "LICENSE",
-        CRATE_NOTICES,
-        "SECURITY.md",
-        "README.md",
-        "CHANGELOG.md",
-        "ARCHITECTURE.md",
-    ] {
+    for file in ["LICENSE", CRATE_NOTICES, "SECURITY.md", "README.md", "CHANGELOG.md", "ARCHITECTURE.md"] {
         tree.file(&format!("{name}/{file}"), 0o644, read(&root.join(file))?);
     }
     for (package, text) in notices() {
@@ -194,11 +170,7 @@ mod tests {
     #[test]
     fn the_deployment_files_name_the_image_of_this_version() {
         let tag = format!(":{}", super::binary::image_tag(SERVER_VERSION, KELSON_VERSION));
-        for file in [
-            "docker/compose.yaml",
-            "kubernetes/statefulset.yaml",
-            "kubernetes/static-pod.yaml",
-        ] {
+        for file in ["docker/compose.yaml", "kubernetes/statefulset.yaml", "kubernetes/static-pod.yaml"] {
             let text =
                 std::fs::read_to_string(format!("{}/../deploy/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
             let image = text.lines().find(|line| line.trim_start().starts_with("image:"));
@@ -208,9 +180,6 @@ mod tests {
             );
         }
         let chart = include_str!("../../../deploy/helm/Chart.yaml");
-        assert!(
-            chart.contains(&format!("\nversion: {KELSON_VERSION}\n")),
-            "{chart}"
-        );
+        assert!(chart.contains(&format!("\nversion: {KELSON_VERSION}\n")), "{chart}");
     }
 }

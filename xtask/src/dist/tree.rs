@@ -26,10 +26,7 @@ pub struct Tree {
 impl Tree {
     /// Returns an empty tree whose entries get the modification time `modified`, in Unix seconds.
     pub fn new(modified: u64) -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            modified,
-        }
+        Self { entries: BTreeMap::new(), modified }
     }
 
     pub fn file(&mut self, path: &str, mode: u32, contents: impl AsRef<[u8]>) {
@@ -63,10 +60,7 @@ impl Tree {
     fn insert(&mut self, path: &str, entry: Entry) {
         let path = Path::new(path.trim_start_matches('/'));
         for parent in path.ancestors().skip(1).filter(|parent| *parent != Path::new("")) {
-            let directory = Entry::Directory {
-                mode: 0o755,
-                owner: 0,
-            };
+            let directory = Entry::Directory { mode: 0o755, owner: 0 };
             self.entries.entry(parent.to_owned()).or_insert(directory);
         }
         self.entries.insert(path.to_owned(), entry);

@@ -28,17 +28,9 @@ pub(super) fn workspace() -> PathBuf {
 /// Runs `script` in `directory`, and returns its output.
 pub(super) fn shell(directory: &Path, script: &str) -> String {
     let mut shell = Command::new("sh");
-    let output = shell
-        .args(["-ec", script])
-        .current_dir(directory)
-        .env("WORKSPACE", workspace())
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{script}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let output =
+        shell.args(["-ec", script]).current_dir(directory).env("WORKSPACE", workspace()).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -46,10 +38,8 @@ pub(super) fn shell(directory: &Path, script: &str) -> String {
 /// of the target in `new`.
 fn upgrades() -> Vec<(String, TempDir)> {
     let extract = |name: &str, version: &str| {
-        let (commit, paths) = (
-            release::commit_of(&workspace(), version).unwrap(),
-            "deploy docs LICENSE CHANGELOG.md",
-        );
+        let (commit, paths) =
+            (release::commit_of(&workspace(), version).unwrap(), "deploy docs LICENSE CHANGELOG.md");
         // The notices of the crates are generated, and the releases before 0.11.0 lack the file for
         // needrestart.
         format!(
@@ -65,20 +55,13 @@ fn upgrades() -> Vec<(String, TempDir)> {
         shell(scratch.path(), &format!("{}; {target}", extract("old", version)));
         (version.clone(), scratch)
     };
-    release::all(&workspace()).unwrap()[..2]
-        .iter()
-        .map(prepare)
-        .collect()
+    release::all(&workspace()).unwrap()[..2].iter().map(prepare).collect()
 }
 
 /// Builds `NAME.deb` in `scratch` from the sources in `NAME`, with a small program in place of the server.
 fn package(scratch: &Path, name: &str, version: &str) {
     let (sources, binary) = (scratch.join(name), Binary::stand_in(version).unwrap());
-    fs::write(
-        scratch.join(format!("{name}.deb")),
-        deb::build(&sources, &binary).unwrap(),
-    )
-    .unwrap();
+    fs::write(scratch.join(format!("{name}.deb")), deb::build(&sources, &binary).unwrap()).unwrap();
 }
 
 /// Creates an empty system in `root`. The service's user appears to exist, so that no script adds it to this
@@ -139,27 +122,14 @@ fn the_package_keeps_its_settings_through_an_upgrade_and_a_rollback() {
             ": unedited",
         ] {
             new_system(scratch);
-            shell(
-                scratch,
-                &format!("{DPKG} --install old.deb; cd root/etc/kelson; {edit}"),
-            );
+            shell(scratch, &format!("{DPKG} --install old.deb; cd root/etc/kelson; {edit}"));
             let settings = || format!("{:?}", effective_settings(scratch));
             let before = (settings(), configuration(scratch));
-            for step in [
-                "--install new.deb",
-                "--install new.deb",
-                "--force-confold --install old.deb",
-            ] {
-                shell(
-                    scratch,
-                    &format!("{DPKG} {step}; rm -f root/etc/kelson/*.dpkg-dist"),
-                );
+            for step in ["--install new.deb", "--install new.deb", "--force-confold --install old.deb"] {
+                shell(scratch, &format!("{DPKG} {step}; rm -f root/etc/kelson/*.dpkg-dist"));
                 assert_eq!(settings(), before.0, "{version}, {edit}, {step}");
                 // An older package can put back a file that was deleted.
-                assert!(
-                    step.ends_with("old.deb") || configuration(scratch) == before.1,
-                    "{version}, {edit}"
-                );
+                assert!(step.ends_with("old.deb") || configuration(scratch) == before.1, "{version}, {edit}");
             }
         }
     }
@@ -170,10 +140,7 @@ fn the_package_keeps_its_settings_through_an_upgrade_and_a_rollback() {
 fn the_chart_keeps_its_settings_through_an_upgrade_that_reuses_the_values() {
     for (version, scratch) in upgrades() {
         // --reuse-values replaces the chart's defaults by those of the installed release.
-        shell(
-            scratch.path(),
-            "cp -R new/deploy/helm reused; cp old/deploy/helm/values.yaml reused",
-        );
+        shell(scratch.path(), "cp -R new/deploy/helm reused; cp old/deploy/helm/values.yaml reused");
         for edit in [
             "--set-string autoCompactionRetention=0",
             "--set replicaCount=5,rejoinDelay=9m,archive.url=file:///archive,auth.enabled=true,auth.existingSecret=root",
@@ -200,11 +167,7 @@ fn flag_defaults(sources: &Path) -> BTreeMap<String, String> {
         let (flag, rest) = line.strip_prefix("| `--")?.split_once("` |")?;
         Some((format!("`--{flag}`"), rest.split_once('|')?.0.trim().to_owned()))
     };
-    fs::read_to_string(sources.join("docs/flags.md"))
-        .unwrap()
-        .lines()
-        .filter_map(row)
-        .collect()
+    fs::read_to_string(sources.join("docs/flags.md")).unwrap().lines().filter_map(row).collect()
 }
 
 #[test]
@@ -213,10 +176,8 @@ fn the_upgrade_steps_name_each_flag_whose_default_has_changed() {
     let changelog = fs::read_to_string(workspace().join("CHANGELOG.md")).unwrap();
     for (version, scratch) in upgrades() {
         let (later_releases, _) = changelog.split_once(&format!("\n## {version} (")).unwrap();
-        let steps: String = later_releases
-            .split("\n### ")
-            .filter(|section| section.starts_with("Upgrade steps"))
-            .collect();
+        let steps: String =
+            later_releases.split("\n### ").filter(|section| section.starts_with("Upgrade steps")).collect();
         let [old, new] = ["old", "new"].map(|name| flag_defaults(&scratch.path().join(name)));
         assert!(old.len() > 100);
         for (flag, default) in old {

@@ -61,11 +61,7 @@ pub fn run(flags: &Flags) -> Result<()> {
     if !only_list {
         println!("\n{}", summary.join("\n"));
     }
-    ensure!(
-        failed.is_empty(),
-        "to repeat what failed: cargo xtask long --only {}",
-        failed.join(",")
-    );
+    ensure!(failed.is_empty(), "to repeat what failed: cargo xtask long --only {}", failed.join(","));
     Ok(())
 }
 
@@ -87,9 +83,7 @@ fn step_name(name: &str) -> Result<&'static str> {
 }
 
 fn steps_help() -> String {
-    let steps = STEPS
-        .iter()
-        .map(|step| format!("\n  {:<11} {}", step.name, step.help));
+    let steps = STEPS.iter().map(|step| format!("\n  {:<11} {}", step.name, step.help));
     format!(
         "A variable that is set in the environment overrides a step's own value for it.\n\nSteps:{}",
         steps.collect::<String>()
@@ -107,9 +101,7 @@ fn shown(command: &Command) -> String {
 }
 
 fn succeed(command: &mut Command) -> Result<()> {
-    let status = command
-        .status()
-        .with_context(|| format!("cannot run {}", shown(command)))?;
+    let status = command.status().with_context(|| format!("cannot run {}", shown(command)))?;
     ensure!(status.success(), "{status}");
     Ok(())
 }
@@ -142,10 +134,7 @@ mod tests {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../.github/workflows/long.yaml");
         let workflow = std::fs::read_to_string(path).unwrap();
         let (_, matrix) = workflow.split_once(" step:\n").unwrap();
-        let names: Vec<_> = matrix
-            .lines()
-            .map_while(|line| line.trim().strip_prefix("- "))
-            .collect();
+        let names: Vec<_> = matrix.lines().map_while(|line| line.trim().strip_prefix("- ")).collect();
         assert_eq!(names, selected("").unwrap());
     }
 

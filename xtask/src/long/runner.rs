@@ -166,11 +166,7 @@ impl Runner {
     /// Returns the first 6 hex digits of the commit's hash as a number, or `None` outside a git repository.
     fn commit_number(&self) -> Option<u32> {
         let mut git = Command::new("git");
-        let output = git
-            .args(["rev-parse", "HEAD"])
-            .current_dir(&self.root)
-            .output()
-            .ok()?;
+        let output = git.args(["rev-parse", "HEAD"]).current_dir(&self.root).output().ok()?;
         u32::from_str_radix(str::from_utf8(output.stdout.get(..6)?).ok()?, 16).ok()
     }
 

@@ -31,13 +31,9 @@ impl Scenarios {
             jobs => format!(" -n {jobs}"),
         };
         let tests = self.tests.join(" ");
-        let mut pytest = shell(&format!(
-            "target/tools/e2e/bin/pytest -v -m long{workers} {tests}"
-        ));
+        let mut pytest = shell(&format!("target/tools/e2e/bin/pytest -v -m long{workers} {tests}"));
         let requirement = std::env::var_os("KELSON_REQUIRE_ALL").unwrap_or_else(|| "1".into());
-        pytest
-            .env("KELSON", kelson)
-            .env("KELSON_REQUIRE_ALL", requirement);
+        pytest.env("KELSON", kelson).env("KELSON_REQUIRE_ALL", requirement);
         pytest
     }
 }

@@ -16,10 +16,7 @@ pub(super) struct Step {
 pub(super) enum Action {
     /// `cargo test-all` on these targets, with these environment variables and seeds that depend on the
     /// commit.
-    Test {
-        targets: &'static [&'static str],
-        settings: &'static [(&'static str, &'static str)],
-    },
+    Test { targets: &'static [&'static str], settings: &'static [(&'static str, &'static str)] },
     /// The `sim` suite, on seeds that depend on the commit.
     Simulation,
     /// The API and Kubernetes suites and the Go client's harmless clients, against the reference etcd.
@@ -55,18 +52,12 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "no-debug",
         help: "everything compiles without debug assertions, as in a release build",
-        action: Action::Suite(Suite {
-            command: ".ci/check-release-code",
-            needs_protoc: false,
-        }),
+        action: Action::Suite(Suite { command: ".ci/check-release-code", needs_protoc: false }),
     },
     Step {
         name: "macos",
         help: "everything compiles for macOS on arm64, with the oldest supported Rust (needs micromamba)",
-        action: Action::Suite(Suite {
-            command: ".ci/check-macos",
-            needs_protoc: false,
-        }),
+        action: Action::Suite(Suite { command: ".ci/check-macos", needs_protoc: false }),
     },
     Step {
         name: "embed",
@@ -122,24 +113,14 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "cost",
         help: "the memory, work and log that generated requests take, with more seeds",
-        action: Action::Test {
-            targets: &["--test", "cost"],
-            settings: &[("KELSON_COST_SEEDS", "50")],
-        },
+        action: Action::Test { targets: &["--test", "cost"], settings: &[("KELSON_COST_SEEDS", "50")] },
     },
     Step {
         name: "properties",
         help: "the unit tests, with more cases for each property",
-        action: Action::Test {
-            targets: &["--lib"],
-            settings: &[("PROPTEST_CASES", "1500")],
-        },
+        action: Action::Test { targets: &["--lib"], settings: &[("PROPTEST_CASES", "1500")] },
     },
-    Step {
-        name: "sim",
-        help: "seeds of the deterministic simulation",
-        action: Action::Simulation,
-    },
+    Step { name: "sim", help: "seeds of the deterministic simulation", action: Action::Simulation },
     Step {
         name: "cluster",
         help: "three real members under kills, leader transfers and corruption",
@@ -278,11 +259,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "guest",
         help: "the package and the image under systemd and Docker, in an emulated Debian (needs root, Go and micromamba)",
-        action: Action::Guest(Scenarios {
-            tests: &["e2e/guest"],
-            install: &["etcd", "guest"],
-            jobs: 1,
-        }),
+        action: Action::Guest(Scenarios { tests: &["e2e/guest"], install: &["etcd", "guest"], jobs: 1 }),
     },
     Step {
         name: "mixin",
@@ -320,10 +297,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "outages",
         help: "write gaps and leases in 92 situations, and an application on the Go client, compared with etcd (needs root and Go)",
         action: Action::Scenarios(Scenarios {
-            tests: &[
-                "e2e/outages/test_situations.py",
-                "e2e/outages/test_application.py",
-            ],
+            tests: &["e2e/outages/test_situations.py", "e2e/outages/test_application.py"],
             install: &["etcd"],
             jobs: 5,
         }),

@@ -25,10 +25,7 @@ impl Suite {
                 "micromamba create --quiet --yes --prefix $PWD/{PROTOC_PREFIX} --override-channels --channel conda-forge libprotobuf"
             ))
         });
-        let run = shell(&format!(
-            r#"PATH="$PWD/{PROTOC_PREFIX}/bin:$PATH" {}"#,
-            self.command
-        ));
+        let run = shell(&format!(r#"PATH="$PWD/{PROTOC_PREFIX}/bin:$PATH" {}"#, self.command));
         install.into_iter().chain([run]).collect()
     }
 }

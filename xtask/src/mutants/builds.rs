@@ -30,10 +30,7 @@ pub fn test_binaries(scope: Scope) -> anyhow::Result<BTreeMap<String, PathBuf>> 
         Scope::Parts => command.args(["--lib", "--test", "storage"]),
         Scope::Everything => command.arg("--target-dir").arg(own_directory()?),
     };
-    let output = command
-        .stderr(Stdio::inherit())
-        .output()
-        .context("cargo cannot be run")?;
+    let output = command.stderr(Stdio::inherit()).output().context("cargo cannot be run")?;
     ensure!(output.status.success(), "the tests do not build");
     let text = String::from_utf8(output.stdout).context("cargo writes JSON")?;
     Ok(text.lines().filter_map(executable).collect())
@@ -43,9 +40,7 @@ pub fn test_binaries(scope: Scope) -> anyhow::Result<BTreeMap<String, PathBuf>> 
 fn own_directory() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe()?;
     let target = program.parent().and_then(Path::parent);
-    Ok(target
-        .context("this program is not in a target directory")?
-        .join("mutants"))
+    Ok(target.context("this program is not in a target directory")?.join("mutants"))
 }
 
 /// The name and the executable of a test target in one line of cargo's output.

@@ -124,10 +124,7 @@ impl Runner {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "how long a checker took is a figure for people"
-)]
+#[expect(clippy::disallowed_methods, reason = "how long a checker took is a figure for people")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -143,10 +140,7 @@ fn wait(child: &mut Child, begun: Instant, limit: Duration) -> anyhow::Result<Op
             child.wait()?;
             return Ok(None);
         }
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "waits for another process, on no runtime"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "waits for another process, on no runtime")]
         std::thread::sleep(POLL);
     }
 }

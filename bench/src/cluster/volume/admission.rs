@@ -26,11 +26,7 @@ pub(super) struct Admission {
 
 impl Admission {
     pub(super) fn new(limits: Limits) -> Self {
-        Self {
-            limits,
-            operations_clock: Duration::ZERO,
-            bytes_clock: Duration::ZERO,
-        }
+        Self { limits, operations_clock: Duration::ZERO, bytes_clock: Duration::ZERO }
     }
 
     /// Charges a request of `bytes`, and returns the time of its completion. As long as `arrival` never
@@ -57,9 +53,7 @@ mod tests {
     /// Returns the waits of `count` requests of `bytes` that reach an idle volume at once.
     fn waits(limits: &str, count: usize, bytes: u32) -> Vec<Duration> {
         let mut admission = Admission::new(limits.parse().unwrap());
-        (0..count)
-            .map(|_| admission.admit(ARRIVAL, bytes) - ARRIVAL)
-            .collect()
+        (0..count).map(|_| admission.admit(ARRIVAL, bytes) - ARRIVAL).collect()
     }
 
     #[test]

@@ -44,10 +44,7 @@ impl LoopDevice {
     /// and the device is unmounted, even if this process was killed.
     pub(super) fn attach(&self, file: &Path) -> anyhow::Result<File> {
         // Without direct I/O, the page cache of `file` would serve requests without any delay.
-        run(Command::new("losetup")
-            .arg("--direct-io=on")
-            .arg(self.path())
-            .arg(file))?;
+        run(Command::new("losetup").arg("--direct-io=on").arg(self.path()).arg(file))?;
         let device = File::open(self.path());
         // For a device that is open, this only requests the detachment at its last close.
         run(Command::new("losetup").arg("--detach").arg(self.path()))?;

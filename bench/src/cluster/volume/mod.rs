@@ -45,10 +45,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Without the namespace, any container that starts during the run would copy the volumes' mounts, and keep
 /// them in use.
 pub(crate) fn isolate(spec: VolumeSpec) -> anyhow::Result<()> {
-    ensure!(
-        rustix::process::geteuid().is_root(),
-        "--volume needs root, to create loop devices and mounts"
-    );
+    ensure!(rustix::process::geteuid().is_root(), "--volume needs root, to create loop devices and mounts");
     for (program, package) in [
         ("losetup", "util-linux"),
         ("mount", "util-linux"),
@@ -67,11 +64,7 @@ pub(crate) fn isolate(spec: VolumeSpec) -> anyhow::Result<()> {
     let effective = capabilities(None)?.effective;
     for (capability, name, risk) in [
         (CapabilitySet::SYS_NICE, "CAP_SYS_NICE", "all cores are busy"),
-        (
-            CapabilitySet::SYS_RESOURCE,
-            "CAP_SYS_RESOURCE",
-            "the machine is short of memory",
-        ),
+        (CapabilitySet::SYS_RESOURCE, "CAP_SYS_RESOURCE", "the machine is short of memory"),
     ] {
         if !effective.contains(capability) {
             eprintln!("warning: without {name}, a volume can be slower than its limits while {risk}");
@@ -105,16 +98,9 @@ impl Volume {
             .context("cannot start the process of a volume")?;
         let output = process.stdout.take().expect("the output is piped");
         let Some(Ok(device)) = BufReader::new(output).lines().next() else {
-            anyhow::bail!(
-                "cannot create a volume: its process ended with {}",
-                process.wait()?
-            );
+            anyhow::bail!("cannot create a volume: its process ended with {}", process.wait()?);
         };
-        Ok(Self {
-            mount_point,
-            device: device.into(),
-            process,
-        })
+        Ok(Self { mount_point, device: device.into(), process })
     }
 
     pub(super) fn mount_point(&self) -> &Path {
@@ -150,9 +136,7 @@ pub(crate) struct VolumeCounter {
 impl VolumeCounter {
     pub(super) fn start<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> anyhow::Result<Self> {
         let start = |volume: &Volume| Ok((volume.mount_point.clone(), io_at(&volume.mount_point)?));
-        Ok(Self {
-            volumes: volumes.into_iter().map(start).collect::<anyhow::Result<_>>()?,
-        })
+        Ok(Self { volumes: volumes.into_iter().map(start).collect::<anyhow::Result<_>>()? })
     }
 
     /// Returns the sum over the volumes, or `None` if there are none.
@@ -175,9 +159,7 @@ fn mount(device: &Path, mount_point: &Path) -> anyhow::Result<()> {
 
 /// Runs `command`. If it fails, the error has its standard error.
 fn run(command: &mut Command) -> anyhow::Result<()> {
-    let output = command
-        .output()
-        .with_context(|| format!("cannot start {command:?}"))?;
+    let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} failed: {}", errors.trim());
     Ok(())

@@ -28,12 +28,8 @@ pub(crate) fn serve(spec: VolumeSpec, bytes: u64, mount_point: &Path) -> anyhow:
 
     let device = LoopDevice::add()?;
     let file = NamedTempFile::new_in(directory)?.into_temp_path();
-    let session = fuser::spawn_mount(
-        SlowFile::new(image, spec.limits)?,
-        &file,
-        &fuser::Config::default(),
-    )
-    .context("cannot mount a FUSE file")?;
+    let session = fuser::spawn_mount(SlowFile::new(image, spec.limits)?, &file, &fuser::Config::default())
+        .context("cannot mount a FUSE file")?;
     let open_device = device.attach(&file)?;
     // From here on, only the loop device keeps the FUSE session alive.
     unmount_lazily(&file)?;
@@ -58,9 +54,7 @@ fn format_image(file_system: FileSystem, bytes: u64, directory: &Path) -> anyhow
     let image = NamedTempFile::new_in(directory)?;
     image.as_file().set_len(bytes)?;
     let (mkfs, _) = file_system.mkfs();
-    run(Command::new(mkfs)
-        .args(file_system.mkfs_arguments())
-        .arg(image.path()))?;
+    run(Command::new(mkfs).args(file_system.mkfs_arguments()).arg(image.path()))?;
     Ok(image.into_file())
 }
 

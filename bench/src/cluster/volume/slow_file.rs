@@ -3,10 +3,7 @@
 //! Each read or write goes to the image at once. Only its response is delayed, by a second thread, so that
 //! many requests can be in flight.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "it emulates a device in real time, on threads of its own"
-)]
+#![expect(clippy::disallowed_methods, reason = "it emulates a device in real time, on threads of its own")]
 
 use std::fs::File;
 use std::io;
@@ -45,11 +42,7 @@ pub(super) struct SlowFile {
 impl SlowFile {
     /// Returns a file with the content of `image`, and starts the thread that sends its responses.
     pub(super) fn new(image: File, limits: Limits) -> io::Result<Self> {
-        let attributes = FileAttr {
-            ino: INodeNo::ROOT,
-            nlink: 1,
-            ..FileAttr::try_from(&image.metadata()?)?
-        };
+        let attributes = FileAttr { ino: INodeNo::ROOT, nlink: 1, ..FileAttr::try_from(&image.metadata()?)? };
         let (responses, queue) = mpsc::sync_channel::<(Instant, Respond)>(IN_FLIGHT_MAX.into());
         std::thread::spawn(move || {
             for (due, respond) in queue {

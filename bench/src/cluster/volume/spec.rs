@@ -21,11 +21,7 @@ pub struct VolumeSpec {
 
 impl fmt::Display for VolumeSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Limits {
-            latency_us,
-            operations_per_second,
-            mib_per_second,
-        } = self.limits;
+        let Limits { latency_us, operations_per_second, mib_per_second } = self.limits;
         write!(
             f,
             "an emulated volume ({latency_us} µs, {operations_per_second} operations/s, {mib_per_second} MiB/s, {})",
@@ -51,10 +47,7 @@ impl FromStr for Limits {
         let [latency, operations, mib] = numbers[..] else {
             return Err("expected gp3, small or LATENCY_US,IOPS,MIB_PER_S");
         };
-        let limit = |text: &str| {
-            text.parse()
-                .or(Err("IOPS and MIB_PER_S must be whole numbers above 0"))
-        };
+        let limit = |text: &str| text.parse().or(Err("IOPS and MIB_PER_S must be whole numbers above 0"));
         Ok(Self {
             latency_us: latency.parse().or(Err("LATENCY_US must be a whole number"))?,
             operations_per_second: limit(operations)?,
@@ -66,11 +59,7 @@ impl FromStr for Limits {
 impl fmt::Display for Limits {
     /// Writes the form that [`Limits::from_str`] accepts.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{},{},{}",
-            self.latency_us, self.operations_per_second, self.mib_per_second
-        )
+        write!(f, "{},{},{}", self.latency_us, self.operations_per_second, self.mib_per_second)
     }
 }
 

@@ -113,10 +113,7 @@ pub async fn measure(
     }
     if let Measured::Restart = &row.work {
         let took = cluster.crash_and_recover(0).await?;
-        let outcome = Outcome {
-            quantiles: [took; 3],
-            ..Outcome::default()
-        };
+        let outcome = Outcome { quantiles: [took; 3], ..Outcome::default() };
         return Ok(figures(&outcome, Used::default()));
     }
     let prepared = prepare(row, rate, plan, &channels, filled).await?;
@@ -145,10 +142,7 @@ pub async fn measure(
                 beside_compaction_of(&others, &channels, load, rate, plan).await?;
         }
     }
-    if let Measured::Fanout {
-        fanout,
-        laggard: Some(revisions),
-    } = &row.work
+    if let Measured::Fanout { fanout, laggard: Some(revisions) } = &row.work
         && (wants_bound(outcome.p99_over_calm, LAGGARD_OVER_CALM_MAX)
             || wants_bound(outcome.put_p99_over_calm, LAGGARD_OVER_CALM_MAX))
     {
@@ -166,9 +160,7 @@ pub async fn measure(
         volumes,
         files_mib: file_bytes >> 20,
         database_over_used,
-        thread_shares: threads
-            .zip(threads_before)
-            .map(|(after, before)| after.shares_since(before)),
+        thread_shares: threads.zip(threads_before).map(|(after, before)| after.shares_since(before)),
         ..figures(&outcome, after.since(&before))
     })
 }
@@ -182,11 +174,7 @@ async fn run_beside_syncs(
     time: Duration,
     plan: &Plan,
 ) -> anyhow::Result<(Summary, DiskTail)> {
-    let load = Load {
-        rate,
-        length: Length::Time(time),
-        ..load.clone()
-    };
+    let load = Load { rate, length: Length::Time(time), ..load.clone() };
     let (summary, tail) = tokio::join!(kv::run(channels, &load), disk_tail(&plan.directory, time));
     Ok((summary?, tail?))
 }
@@ -283,10 +271,7 @@ async fn prepare(
             let mut warm_up = load.clone();
             warm_up.length = Length::Time(Duration::from_secs(1));
             kv::run_knowing(channels, &warm_up, nodes.clone()).await?;
-            return Ok(Prepared {
-                nodes,
-                calm_p99s: Vec::new(),
-            });
+            return Ok(Prepared { nodes, calm_p99s: Vec::new() });
         }
         Measured::Compaction { load, .. } => {
             let written = usize::from(filled == Some((load.keys, load.value_bytes)));
@@ -320,9 +305,7 @@ async fn perform(
                 match beside {
                     Some(beside) => {
                         let endpoints = cluster.endpoints();
-                        kv::run_beside(&endpoints, BESIDE_CONNECTIONS, beside)
-                            .await
-                            .map(drop)
+                        kv::run_beside(&endpoints, BESIDE_CONNECTIONS, beside).await.map(drop)
                     }
                     None => Ok(()),
                 }
@@ -337,10 +320,7 @@ async fn perform(
             };
             let (summary, beside, host) = tokio::join!(kv::run_knowing(channels, &load, nodes), beside, host);
             beside?;
-            Outcome {
-                host_meanwhile: host?,
-                ..summary?.into()
-            }
+            Outcome { host_meanwhile: host?, ..summary?.into() }
         }
         Measured::Tool { words, clients } => {
             let tool = plan.tool.as_deref().context("the tool's rows need the tool")?;
@@ -372,24 +352,12 @@ async fn perform(
                 ..Outcome::default()
             }
         }
-        Measured::Fanout {
-            fanout,
-            laggard: None,
-        } => watch(channels, fanout).await?,
-        Measured::Fanout {
-            fanout,
-            laggard: Some(revisions),
-        } => {
-            let laggard = Laggard {
-                endpoints: cluster.endpoints(),
-                revisions: *revisions,
-                rate_max: None,
-            };
+        Measured::Fanout { fanout, laggard: None } => watch(channels, fanout).await?,
+        Measured::Fanout { fanout, laggard: Some(revisions) } => {
+            let laggard = Laggard { endpoints: cluster.endpoints(), revisions: *revisions, rate_max: None };
             beside_a_laggard(channels, fanout, &laggard).await?
         }
-        Measured::List(mode) => list::list(&channels[0], *mode, LISTS, LISTS_TIME_MAX)
-            .await?
-            .into(),
+        Measured::List(mode) => list::list(&channels[0], *mode, LISTS, LISTS_TIME_MAX).await?.into(),
         Measured::Idle(time) => {
             tokio::time::sleep(*time).await;
             Outcome {
@@ -410,10 +378,7 @@ async fn perform(
             compacted?;
             // What the files come to is looked at when they should have become small.
             tokio::time::sleep_until(compacted_at + SPACE_IS_BACK).await;
-            Outcome {
-                disk_meanwhile: Some(tail),
-                ..summary.into()
-            }
+            Outcome { disk_meanwhile: Some(tail), ..summary.into() }
         }
         Measured::LeaderKilled(_) | Measured::Restart => anyhow::bail!("measured apart"),
     })
@@ -451,10 +416,8 @@ async fn beside_a_laggard(
             watched
         };
         let (beside, laggard) = tokio::join!(watched, laggard);
-        let beside = Outcome {
-            caught_up_rate: Some(laggard.context("the watcher that catches up")?),
-            ..beside?
-        };
+        let beside =
+            Outcome { caught_up_rate: Some(laggard.context("the watcher that catches up")?), ..beside? };
         let [_, p99, _] = beside.quantiles;
         let [_, calm_p99, _] = calm.quantiles;
         count += calm.count + beside.count;
@@ -499,10 +462,7 @@ impl Used {
     fn since(mut self, before: &Self) -> Self {
         self.members.cpu = self.members.cpu.saturating_sub(before.members.cpu);
         self.own_cpu = self.own_cpu.saturating_sub(before.own_cpu);
-        self.disk = self
-            .disk
-            .zip(before.disk)
-            .map(|(after, before)| after.saturating_sub(before));
+        self.disk = self.disk.zip(before.disk).map(|(after, before)| after.saturating_sub(before));
         let peak = self.members.peak_resident_bytes;
         self.grown_bytes = peak.saturating_sub(before.members.resident_bytes);
         self.percent_stolen = self.machine.percent_stolen_since(before.machine);

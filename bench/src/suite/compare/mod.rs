@@ -68,11 +68,7 @@ pub struct Plan {
 impl Plan {
     /// The setup of the clusters that rows share.
     fn setup(&self) -> Setup {
-        Setup {
-            mutual_tls: self.mutual_tls,
-            volume: self.volume,
-            ..Setup::of(MEMBERS)
-        }
+        Setup { mutual_tls: self.mutual_tls, volume: self.volume, ..Setup::of(MEMBERS) }
     }
 }
 
@@ -94,22 +90,14 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<Report> {
         seconds: plan.seconds,
         volume: plan.volume.map(|volume| volume.to_string()),
         calibration,
-        rows: rows
-            .iter()
-            .map(|row| RowReport::new(row.name, &describe(row, plan)))
-            .collect(),
+        rows: rows.iter().map(|row| RowReport::new(row.name, &describe(row, plan))).collect(),
         growth: Vec::new(),
         failures: Vec::new(),
     };
     println!("A is {}, B is {}", plan.a, plan.b);
     let started = Instant::now();
     for pair in 0..plan.pairs {
-        println!(
-            "pair {} of {}, after {:.0?}",
-            pair + 1,
-            plan.pairs,
-            started.elapsed()
-        );
+        println!("pair {} of {}, after {:.0?}", pair + 1, plan.pairs, started.elapsed());
         measure_pair(plan, &rows, pair, &mut report).await?;
         // What has been measured by now is worth something if the rest never comes.
         report.save(&plan.directory)?;
@@ -130,10 +118,7 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
             continue;
         }
         let Some(rate) = rate_of(row, &report.rows) else {
-            println!(
-                "  {}: left out, the row that it takes its rate from is not measured",
-                row.name
-            );
+            println!("  {}: left out, the row that it takes its rate from is not measured", row.name);
             continue;
         };
         for side in [latest, 1 - latest] {
@@ -151,11 +136,7 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
             }
             latest = side;
             let mut own = None;
-            let slot = if row.own_cluster.is_some() {
-                &mut own
-            } else {
-                &mut running[side]
-            };
+            let slot = if row.own_cluster.is_some() { &mut own } else { &mut running[side] };
             let here = match slot {
                 Some(here) => here,
                 none => {
@@ -166,10 +147,7 @@ async fn measure_pair(plan: &Plan, rows: &[Row], pair: usize, report: &mut Repor
                         ..row.own_cluster.unwrap_or(plan.setup())
                     };
                     let cluster = Cluster::start_with(binary, setup, &plan.directory).await?;
-                    none.insert(Running {
-                        cluster,
-                        filled: None,
-                    })
+                    none.insert(Running { cluster, filled: None })
                 }
             };
             match measure(&mut here.cluster, row, rate, plan, here.filled).await {
@@ -214,11 +192,7 @@ fn tool_rows<'a>(plan: &'a Plan, rows: &'a [Row]) -> Vec<ToolRow<'a>> {
 
 fn beside_rows<'a>(rows: &'a [Row]) -> Vec<BesideRow<'a>> {
     let beside_row = |row: &'a Row| match &row.work {
-        Measured::Load {
-            load,
-            beside: Some(beside),
-            ..
-        } if row.own_cluster.is_none() => Some(BesideRow {
+        Measured::Load { load, beside: Some(beside), .. } if row.own_cluster.is_none() => Some(BesideRow {
             name: row.name,
             load,
             beside,

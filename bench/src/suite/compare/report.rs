@@ -78,11 +78,7 @@ impl fmt::Display for Report {
                 let median = row.median(0, |figures| figures.thread_shares.map_or(f64::NAN, of));
                 median.filter(|percent| !percent.is_nan())
             };
-            let shares = [
-                share(|of| of.consensus),
-                share(|of| of.storage),
-                share(|of| of.wal),
-            ];
+            let shares = [share(|of| of.consensus), share(|of| of.storage), share(|of| of.wal)];
             if let [Some(consensus), Some(storage), Some(wal)] = shares {
                 write!(
                     f,
@@ -92,11 +88,7 @@ impl fmt::Display for Report {
             }
             for (name, run) in row.pairs.iter().flat_map(|pair| ["A", "B"].into_iter().zip(pair)) {
                 if let Some((run, host)) = run.as_ref().and_then(|run| Some((run, run.host_meanwhile?))) {
-                    write!(
-                        f,
-                        "; on {name} the slowest put took {} us, while {host}",
-                        run.slowest_us
-                    )?;
+                    write!(f, "; on {name} the slowest put took {} us, while {host}", run.slowest_us)?;
                 }
             }
             for run in row.pairs.iter().flatten().flatten() {
@@ -113,10 +105,7 @@ impl fmt::Display for Report {
                     )?;
                 }
                 if let Some(times) = run.p99_over_calm_beside_others {
-                    write!(
-                        f,
-                        "; p99 was {times:.2}x the baseline during another cluster's compaction"
-                    )?;
+                    write!(f, "; p99 was {times:.2}x the baseline during another cluster's compaction")?;
                 }
             }
             writeln!(f)?;
@@ -148,8 +137,7 @@ impl Report {
     #[expect(clippy::cast_precision_loss, reason = "microseconds and counts of one run")]
     fn write_row(&self, f: &mut fmt::Formatter<'_>, row: &RowReport) -> fmt::Result {
         let ratio = |of: fn(&Figures) -> f64| {
-            row.ratio(of)
-                .map_or_else(|| "-".to_owned(), |spread| spread.to_string())
+            row.ratio(of).map_or_else(|| "-".to_owned(), |spread| spread.to_string())
         };
         // A side may have no runs, and a row no such figure.
         let median = |side, digits: usize, of: fn(&Figures) -> f64| {

@@ -112,11 +112,7 @@ impl Report {
 impl RowReport {
     /// A row without runs.
     pub fn new(name: &'static str, load: &str) -> Self {
-        Self {
-            name,
-            load: load.to_owned(),
-            pairs: Vec::new(),
-        }
+        Self { name, load: load.to_owned(), pairs: Vec::new() }
     }
 
     /// Side 0 is A, 1 is B.
@@ -168,11 +164,7 @@ impl Spread {
     fn of(mut values: Vec<f64>) -> Option<Self> {
         values.sort_by(f64::total_cmp);
         let (least, most) = (*values.first()?, *values.last()?);
-        Some(Self {
-            median: middle(&values),
-            least,
-            most,
-        })
+        Some(Self { median: middle(&values), least, most })
     }
 }
 
@@ -221,14 +213,7 @@ mod tests {
         // A run without its partner counts for nothing.
         row.add(3, 0, figures(1e9));
         let spread = row.ratio(|figures| figures.rate).unwrap();
-        assert_eq!(
-            spread,
-            Spread {
-                median: 3.0,
-                least: 2.0,
-                most: 10.0
-            }
-        );
+        assert_eq!(spread, Spread { median: 3.0, least: 2.0, most: 10.0 });
         assert_eq!(row.median(1, |figures| figures.rate), Some(10.0));
         assert_eq!(Spread::of(vec![1.0, 2.0]).unwrap().median, 1.5);
         assert_eq!(Spread::of(Vec::new()), None);

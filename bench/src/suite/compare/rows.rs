@@ -25,14 +25,8 @@ const ORDINARY_DAYS_START: &str = "P18 first 15 s";
 pub const IDLE_WATCHERS: &str = "P13 idle watchers";
 
 /// The rows that an abridged run leaves out: those that etcd's tool measures too, and those without an id.
-const SECONDARY: [&str; 6] = [
-    "P2 put",
-    "P5 get linearizable",
-    "P5 get serializable",
-    "put 4 KiB",
-    "mixed",
-    "lease expiry",
-];
+const SECONDARY: [&str; 6] =
+    ["P2 put", "P5 get linearizable", "P5 get serializable", "put 4 KiB", "mixed", "lease expiry"];
 
 /// Keys, and bytes of their values.
 pub type Filled = Option<(u64, usize)>;
@@ -93,10 +87,7 @@ impl Row {
 
     /// Whether a server is held against what it does itself in a calm minute, and not against another one.
     pub fn is_judged_alone(&self) -> bool {
-        matches!(
-            self.work,
-            Measured::Compaction { .. } | Measured::Fanout { laggard: Some(_), .. }
-        )
+        matches!(self.work, Measured::Compaction { .. } | Measured::Fanout { laggard: Some(_), .. })
     }
 }
 
@@ -176,191 +167,80 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
     };
     let row = |name, load: Load, connections| Row {
         name,
-        work: Measured::Load {
-            load,
-            at_half_of: None,
-            beside: None,
-        },
+        work: Measured::Load { load, at_half_of: None, beside: None },
         connections,
         to: To::All,
         filled: None,
         own_cluster: None,
     };
     let few = |load: Load| Load { keys: 10_000, ..load };
-    let filled = |row: Row| Row {
-        filled: Some((10_000, 256)),
-        ..row
-    };
+    let filled = |row: Row| Row { filled: Some((10_000, 256)), ..row };
     let get = |serializable| few(load(Work::Get { serializable }, 1000));
-    let half = Measured::Load {
-        load: load(Work::Put, 256),
-        at_half_of: Some(SATURATING),
-        beside: None,
-    };
+    let half = Measured::Load { load: load(Work::Put, 256), at_half_of: Some(SATURATING), beside: None };
     let beside_puts = Measured::Load {
-        load: Load {
-            rate: Some(2000.0),
-            clients: 200,
-            ..get(false)
-        },
+        load: Load { rate: Some(2000.0), clients: 200, ..get(false) },
         at_half_of: None,
         beside: Some(load(Work::Put, 256)),
     };
-    let large = Load {
-        value_bytes: 16 * 1024,
-        ..few(load(Work::Put, 64))
-    };
-    let pods = Load {
-        value_bytes: 4096,
-        ..few(load(Work::Put, 1000))
-    };
-    let few_puts = Load {
-        rate: Some(500.0),
-        keys: many.max(1),
-        ..load(Work::Put, 64)
-    };
-    let nodes = |keys| Load {
-        keys,
-        value_bytes: 800,
-        ..load(Work::NodeLeases, 512)
-    };
-    let fanout = Fanout {
-        watchers: 10_000,
-        streams: 100,
-        keys: 10_000,
-        writers: 256,
-        value_bytes: 256,
-        time,
-    };
+    let large = Load { value_bytes: 16 * 1024, ..few(load(Work::Put, 64)) };
+    let pods = Load { value_bytes: 4096, ..few(load(Work::Put, 1000)) };
+    let few_puts = Load { rate: Some(500.0), keys: many.max(1), ..load(Work::Put, 64) };
+    let nodes = |keys| Load { keys, value_bytes: 800, ..load(Work::NodeLeases, 512) };
+    let fanout =
+        Fanout { watchers: 10_000, streams: 100, keys: 10_000, writers: 256, value_bytes: 256, time };
     // Few writers, so that the machine has room for somebody who catches up.
-    let few_writers = Fanout {
-        watchers: 1_000,
-        keys: 1_000,
-        writers: 8,
-        ..fanout.clone()
-    };
+    let few_writers = Fanout { watchers: 1_000, keys: 1_000, writers: 8, ..fanout.clone() };
     let behind = many.max(2) / 2;
-    let idle_watchers = Fanout {
-        watchers: 100_000,
-        ..fanout.clone()
-    };
-    let expiry = Expiry {
-        leases: 10_000,
-        after: Duration::from_secs(15),
-    };
-    let with_watchers = |fanout: &Fanout, laggard| Measured::Fanout {
-        fanout: fanout.clone(),
-        laggard,
-    };
-    let scene = |name, work, filled| Row {
-        name,
-        work,
-        connections: 10,
-        to: To::All,
-        filled,
-        own_cluster: None,
-    };
+    let idle_watchers = Fanout { watchers: 100_000, ..fanout.clone() };
+    let expiry = Expiry { leases: 10_000, after: Duration::from_secs(15) };
+    let with_watchers = |fanout: &Fanout, laggard| Measured::Fanout { fanout: fanout.clone(), laggard };
+    let scene =
+        |name, work, filled| Row { name, work, connections: 10, to: To::All, filled, own_cluster: None };
     let compaction = |load, at_half_of| Measured::Compaction { load, at_half_of };
     let everything = Some((many.max(1), 256));
-    let own = |setup, row: Row| Row {
-        own_cluster: Some(setup),
-        ..row
-    };
-    let secure = Setup {
-        mutual_tls: true,
-        ..plan.setup()
-    };
-    let four_workers = Setup {
-        workers: Some(4),
-        ..secure
-    };
-    let objects = |work, clients| Load {
-        keys: 20_000,
-        value_bytes: 2048,
-        ..load(work, clients)
-    };
+    let own = |setup, row: Row| Row { own_cluster: Some(setup), ..row };
+    let secure = Setup { mutual_tls: true, ..plan.setup() };
+    let four_workers = Setup { workers: Some(4), ..secure };
+    let objects = |work, clients| Load { keys: 20_000, value_bytes: 2048, ..load(work, clients) };
     let ordinary_day = Load {
         rate: Some(500.0),
         length: Length::Time(Duration::from_secs(60).mul_f64(plan.scale)),
         ..objects(Work::Put, 64)
     };
-    let first_seconds = Load {
-        length: Length::Time(Duration::from_secs(15).mul_f64(plan.scale)),
-        ..ordinary_day.clone()
-    };
+    let first_seconds =
+        Load { length: Length::Time(Duration::from_secs(15).mul_f64(plan.scale)), ..ordinary_day.clone() };
     let during_a_flood = Measured::Load {
-        load: Load {
-            rate: Some(50.0),
-            ..few(load(Work::Put, 256))
-        },
+        load: Load { rate: Some(50.0), ..few(load(Work::Put, 256)) },
         at_half_of: None,
-        beside: Some(Load {
-            value_bytes: 100 * 1024,
-            ..few(load(Work::Put, 3000))
-        }),
+        beside: Some(Load { value_bytes: 100 * 1024, ..few(load(Work::Put, 3000)) }),
     };
-    let one_member = Setup {
-        members: 1,
-        ..plan.setup()
-    };
+    let one_member = Setup { members: 1, ..plan.setup() };
     let object_gets = Row {
         filled: Some((20_000, 2048)),
-        ..row(
-            "P17 get 2 KiB, 4 workers",
-            objects(Work::Get { serializable: false }, 1000),
-            48,
-        )
+        ..row("P17 get 2 KiB, 4 workers", objects(Work::Get { serializable: false }, 1000), 48)
     };
-    let restart = scene(
-        "P20 kill -9 after a bulk load",
-        Measured::Restart,
-        Some((5 * many.max(1), 256)),
-    );
+    let restart = scene("P20 kill -9 after a bulk load", Measured::Restart, Some((5 * many.max(1), 256)));
     let mut rows = vec![
         own(four_workers, object_gets),
-        own(
-            four_workers,
-            row("P17 put 2 KiB, 4 workers", objects(Work::Put, 1000), 48),
-        ),
+        own(four_workers, row("P17 put 2 KiB, 4 workers", objects(Work::Put, 1000), 48)),
         own(plan.setup(), row(ORDINARY_DAY, ordinary_day, 12)),
         own(plan.setup(), row(ORDINARY_DAYS_START, first_seconds, 12)),
-        own(
-            plan.setup(),
-            scene("P19 empty member", Measured::Idle(time), None),
-        ),
+        own(plan.setup(), scene("P19 empty member", Measured::Idle(time), None)),
         own(one_member, restart),
-        own(
-            one_member,
-            Row {
-                connections: 1,
-                ..scene("P21 put during a flood", during_a_flood, None)
-            },
-        ),
+        own(one_member, Row { connections: 1, ..scene("P21 put during a flood", during_a_flood, None) }),
         scene("P16 idle", Measured::Idle(time), None),
         // While no load has left freed memory behind, in which watchers would seem to take none.
-        Row {
-            to: To::Leader,
-            ..scene(IDLE_WATCHERS, Measured::IdleWatchers(idle_watchers), None)
-        },
+        Row { to: To::Leader, ..scene(IDLE_WATCHERS, Measured::IdleWatchers(idle_watchers), None) },
         // While there is little to read when a member starts again: etcd takes a minute longer for it later.
         scene("P14 leader killed", Measured::LeaderKilled(LEADER_KILLS), None),
         row(SATURATING, load(Work::Put, 1000), 10),
         row("P2 put", load(Work::Put, 64), 8),
-        Row {
-            to: To::Leader,
-            ..row("P3 put", load(Work::Put, 1), 1)
-        },
-        Row {
-            to: To::Follower,
-            ..row("P3 put to a follower", load(Work::Put, 1), 1)
-        },
+        Row { to: To::Leader, ..row("P3 put", load(Work::Put, 1), 1) },
+        Row { to: To::Follower, ..row("P3 put to a follower", load(Work::Put, 1), 1) },
         scene("P4 put at half", half, None),
         filled(row("P5 get linearizable", get(false), 100)),
         filled(row("P5 get serializable", get(true), 100)),
-        filled(Row {
-            connections: 100,
-            ..scene("P6 get at 2000/s beside puts", beside_puts, None)
-        }),
+        filled(Row { connections: 100, ..scene("P6 get at 2000/s beside puts", beside_puts, None) }),
         row("P7 txn of 10", load(Work::Txn { puts: 10 }, 64), 8),
         row("P7 STM", few(load(Work::Stm, 64)), 8),
         row("P7 lease keepalive", load(Work::KeepAlive, 64), 8),
@@ -377,25 +257,14 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         row("P15 node leases of 5 k", nodes(5_000), 30),
         row("P15 node leases of 50 k", nodes(50_000), 30),
         row("P15 node leases of 100 k", nodes(100_000), 30),
-        scene(
-            "P9 list in one reply",
-            Measured::List(ListMode::Unary),
-            everything,
-        ),
-        scene(
-            "P9 list by RangeStream",
-            Measured::List(ListMode::Streamed),
-            everything,
-        ),
+        scene("P9 list in one reply", Measured::List(ListMode::Unary), everything),
+        scene("P9 list by RangeStream", Measured::List(ListMode::Streamed), everything),
         scene("P9 list in pages", Measured::List(ListMode::Paged), everything),
     ];
     if plan.tool.is_some() {
         let tool = |name, clients, connections, words: &str, filled| Row {
             name,
-            work: Measured::Tool {
-                words: words.split(' ').map(str::to_owned).collect(),
-                clients,
-            },
+            work: Measured::Tool { words: words.split(' ').map(str::to_owned).collect(), clients },
             connections,
             to: To::All,
             filled,
@@ -407,29 +276,11 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         let get = |consistency| format!("range bench/000000000007 --consistency {consistency} --total 35000");
         rows.extend([
             tool("P1 put, etcd's tool", 1000, 10, put, None),
-            own(
-                secure,
-                tool("P1 put, etcd's tool, mutual TLS", 1000, 10, put, None),
-            ),
-            own(
-                plan.setup(),
-                tool("P18 500 puts/s, etcd's tool", 64, 12, put_slowly, None),
-            ),
+            own(secure, tool("P1 put, etcd's tool, mutual TLS", 1000, 10, put, None)),
+            own(plan.setup(), tool("P18 500 puts/s, etcd's tool", 64, 12, put_slowly, None)),
             tool("P2 put, etcd's tool", 64, 8, put_few, None),
-            tool(
-                "P5 get linearizable, etcd's tool",
-                1000,
-                100,
-                &get("l"),
-                Some((10_000, 256)),
-            ),
-            tool(
-                "P5 get serializable, etcd's tool",
-                1000,
-                100,
-                &get("s"),
-                Some((10_000, 256)),
-            ),
+            tool("P5 get linearizable, etcd's tool", 1000, 100, &get("l"), Some((10_000, 256))),
+            tool("P5 get serializable, etcd's tool", 1000, 100, &get("s"), Some((10_000, 256))),
         ]);
     }
     // Last, as they leave another cluster.
@@ -437,13 +288,7 @@ pub fn rows(plan: &Plan) -> Vec<Row> {
         scene("P10 put at 500/s, compaction", compaction(few_puts, None), None),
         scene(
             "P10 put at half, compaction",
-            compaction(
-                Load {
-                    keys: many.max(1),
-                    ..load(Work::Put, 256)
-                },
-                Some(SATURATING),
-            ),
+            compaction(Load { keys: many.max(1), ..load(Work::Put, 256) }, Some(SATURATING)),
             None,
         ),
     ]);
@@ -462,11 +307,7 @@ pub fn is_named(name: &str, wanted: &str) -> bool {
 
 pub fn describe(row: &Row, plan: &Plan) -> String {
     let what = match &row.work {
-        Measured::Load {
-            load,
-            at_half_of,
-            beside,
-        } => {
+        Measured::Load { load, at_half_of, beside } => {
             let rate = at_half(*at_half_of);
             let beside = beside.as_ref().map(|load| format!(", beside {load}"));
             format!("{load}{rate}{}", beside.unwrap_or_default())
@@ -486,10 +327,9 @@ pub fn describe(row: &Row, plan: &Plan) -> String {
             fanout.watchers, fanout.keys, fanout.streams
         ),
         Measured::Expiry(expiry) => expiry.to_string(),
-        Measured::List(mode) => format!(
-            "all of {} keys {mode}, repeatedly",
-            row.filled.unwrap_or_default().0
-        ),
+        Measured::List(mode) => {
+            format!("all of {} keys {mode}, repeatedly", row.filled.unwrap_or_default().0)
+        }
         Measured::LeaderKilled(times) => format!(
             "kill -9 of the leader, {times} times; latency is the longest time without an acknowledged write"
         ),

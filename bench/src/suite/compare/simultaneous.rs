@@ -36,12 +36,7 @@ struct Row {
 #[derive(Clone, Copy)]
 enum Requests {
     /// A load of [`kv`], from `connections` clients that are spread over the members.
-    Keys {
-        work: Work,
-        keys: u64,
-        value_bytes: usize,
-        connections: usize,
-    },
+    Keys { work: Work, keys: u64, value_bytes: usize, connections: usize },
     /// The load of [`Apiserver`].
     Kubernetes,
 }
@@ -60,27 +55,13 @@ const ROWS: [Row; 4] = [
     Row {
         name: "S2 put of 2 KiB",
         rate: 100.0,
-        requests: Requests::Keys {
-            work: Work::Put,
-            keys: 1000,
-            value_bytes: 2048,
-            connections: 3,
-        },
+        requests: Requests::Keys { work: Work::Put, keys: 1000, value_bytes: 2048, connections: 3 },
     },
-    Row {
-        name: "S3 Kubernetes' requests",
-        rate: 100.0,
-        requests: Requests::Kubernetes,
-    },
+    Row { name: "S3 Kubernetes' requests", rate: 100.0, requests: Requests::Kubernetes },
     Row {
         name: "S4 ordinary day",
         rate: 500.0,
-        requests: Requests::Keys {
-            work: Work::Put,
-            keys: 20_000,
-            value_bytes: 2048,
-            connections: 12,
-        },
+        requests: Requests::Keys { work: Work::Put, keys: 20_000, value_bytes: 2048, connections: 12 },
     },
 ];
 
@@ -88,17 +69,9 @@ const ROWS: [Row; 4] = [
 /// error.
 pub(crate) async fn compare(plan: &Plan) -> anyhow::Result<()> {
     let rows = selected(&plan.rows)?;
-    anyhow::ensure!(
-        plan.pairs > 0 && plan.seconds > 0,
-        "--pairs and --seconds must be at least 1"
-    );
+    anyhow::ensure!(plan.pairs > 0 && plan.seconds > 0, "--pairs and --seconds must be at least 1");
     std::fs::create_dir_all(&plan.directory).with_context(|| plan.directory.display().to_string())?;
-    println!(
-        "A is {}{}\nB is {}",
-        name_of(&plan.a)?,
-        plan.a_with,
-        name_of(&plan.b)?
-    );
+    println!("A is {}{}\nB is {}", name_of(&plan.a)?, plan.a_with, name_of(&plan.b)?);
     println!("{}, {} rounds of {} s\n", plan.setup(), plan.pairs, plan.seconds);
     println!("| workload | requests/s | CPU per request: A, µs | B, µs | A/B |\n|---|--:|--:|--:|---|");
     let mut notes = String::new();
@@ -106,10 +79,7 @@ pub(crate) async fn compare(plan: &Plan) -> anyhow::Result<()> {
         let (rounds, volumes) = measure(plan, row).await.context(row.name)?;
         println!("{}", table_row(row, &rounds));
         if let [Some(a), Some(b)] = volumes {
-            notes += &format!(
-                "\n* {}: the emulated volumes of A served {a}, and those of B {b}",
-                row.name
-            );
+            notes += &format!("\n* {}: the emulated volumes of A served {a}, and those of B {b}", row.name);
         }
     }
     if !notes.is_empty() {
@@ -120,10 +90,7 @@ pub(crate) async fn compare(plan: &Plan) -> anyhow::Result<()> {
 
 /// Returns the rows that `names` select, or all if it is empty.
 fn selected(names: &[String]) -> anyhow::Result<Vec<&'static Row>> {
-    if let Some(unknown) = names
-        .iter()
-        .find(|name| !ROWS.iter().any(|row| is_named(row.name, name)))
-    {
+    if let Some(unknown) = names.iter().find(|name| !ROWS.iter().any(|row| is_named(row.name, name))) {
         anyhow::bail!("no row is named {unknown}; with --simultaneous, the rows are S1 to S4");
     }
     let is_wanted = |row: &&Row| names.is_empty() || names.iter().any(|name| is_named(row.name, name));
@@ -171,18 +138,10 @@ enum Client {
 
 impl Side {
     async fn start(plan: &Plan, binary: &str, extras: Extras, row: &Row) -> anyhow::Result<Self> {
-        let setup = Setup {
-            extras,
-            ..plan.setup()
-        };
+        let setup = Setup { extras, ..plan.setup() };
         let cluster = Cluster::start_with(binary, setup, &plan.directory).await?;
         let client = match row.requests {
-            Requests::Keys {
-                work,
-                keys,
-                value_bytes,
-                connections,
-            } => {
+            Requests::Keys { work, keys, value_bytes, connections } => {
                 let channels = connection::connect(&cluster.endpoints(), connections).await?;
                 if work != Work::Put {
                     kv::fill(&channels, keys, value_bytes).await?;
@@ -201,11 +160,7 @@ impl Side {
                 Client::Kubernetes(Apiserver::start(&cluster.endpoints(), "/registry/pods/").await?)
             }
         };
-        Ok(Self {
-            cluster,
-            rate: row.rate,
-            client,
-        })
+        Ok(Self { cluster, rate: row.rate, client })
     }
 
     /// Runs the load from `start` on, for `time`. Returns the members' CPU time per request, in microseconds.
@@ -251,11 +206,6 @@ mod tests {
         };
         assert_eq!(names(&[]).unwrap(), ["S1", "S2", "S3", "S4"]);
         assert_eq!(names(&["S4", "S1"]).unwrap(), ["S1", "S4"]);
-        assert!(
-            names(&["S1", "P1"])
-                .unwrap_err()
-                .to_string()
-                .contains("no row is named P1")
-        );
+        assert!(names(&["S1", "P1"]).unwrap_err().to_string().contains("no row is named P1"));
     }
 }

@@ -74,18 +74,12 @@ async fn start(server: &str, directory: &Path, callgrind: bool) -> anyhow::Resul
     };
     let cluster = Cluster::start_with(server, setup, directory).await?;
     let leader = cluster.leader().await?;
-    let channel = connection::connect(&cluster.endpoints()[leader..=leader], 1)
-        .await?
-        .swap_remove(0);
+    let channel = connection::connect(&cluster.endpoints()[leader..=leader], 1).await?.swap_remove(0);
     Ok((cluster, leader, channel))
 }
 
 async fn put(channel: Channel, key: Bytes) -> anyhow::Result<()> {
-    let request = PutRequest {
-        key,
-        value: values::random(VALUE_BYTES).into(),
-        ..PutRequest::default()
-    };
+    let request = PutRequest { key, value: values::random(VALUE_BYTES).into(), ..PutRequest::default() };
     Ok(KvClient::new(channel).put(request).await.map(drop)?)
 }
 
@@ -112,11 +106,7 @@ async fn wake_ups(server: &str, directory: &Path) -> anyhow::Result<Vec<f64>> {
 pub(super) async fn measure(server: &str, directory: &Path, loads: &[&str]) -> anyhow::Result<Figures> {
     // A watch event is the difference between a watched put and a plain one.
     let has_puts = loads.contains(&"put") || loads.contains(&"watched-put");
-    let wake_ups = if has_puts {
-        wake_ups(server, directory).await?
-    } else {
-        Vec::new()
-    };
+    let wake_ups = if has_puts { wake_ups(server, directory).await? } else { Vec::new() };
     let (cluster, leader, channel) = start(server, directory, true).await?;
     let mut figures = Figures::new();
     let mut add = |label: &str, counts| figures.insert(label.to_owned(), counts);
@@ -144,64 +134,33 @@ pub(super) async fn measure(server: &str, directory: &Path, loads: &[&str]) -> a
     if loads.contains(&"renewal") {
         let mut nodes = Objects::new("node", NODE_LEASE_BYTES);
         let renew = async |number| nodes.update(&channel, number).await;
-        add(
-            "renewal",
-            each(&count(&cluster, "renewal", renew).await?, &[], REQUESTS),
-        );
+        add("renewal", each(&count(&cluster, "renewal", renew).await?, &[], REQUESTS));
     }
     if loads.contains(&"watched-put") {
-        add(
-            "watch event",
-            each(
-                &watched_puts(&cluster, &channel).await?,
-                &puts,
-                REQUESTS * WATCHERS,
-            ),
-        );
+        add("watch event", each(&watched_puts(&cluster, &channel).await?, &puts, REQUESTS * WATCHERS));
     }
     if loads.contains(&"list") {
         let list = async |_| range(&channel, key("key", 0), key("key", LISTED_KEYS), LISTED_KEYS).await;
-        add(
-            "small list",
-            each(&count(&cluster, "list", list).await?, &[], REQUESTS),
-        );
+        add("small list", each(&count(&cluster, "list", list).await?, &[], REQUESTS));
     }
     if loads.contains(&"update") {
-        add(
-            "Kubernetes update",
-            each(&kubernetes_updates(&cluster, leader).await?, &[], REQUESTS),
-        );
+        add("Kubernetes update", each(&kubernetes_updates(&cluster, leader).await?, &[], REQUESTS));
     }
     if loads.contains(&"batch") {
         // The rows of the other loads would decide whether the index file is written during this one.
         drop((cluster, channel));
         let (cluster, _, channel) = start(server, directory, true).await?;
         let puts = REQUESTS / BURST_PERIODS * BURST_PUTS;
-        add(
-            "put in a full batch",
-            each(&bursts(&cluster, &channel).await?, &[], puts),
-        );
+        add("put in a full batch", each(&bursts(&cluster, &channel).await?, &[], puts));
     }
     Ok(figures)
 }
 
 /// Reads a range linearizably, and fails unless the response has `expected` keys.
 async fn range(channel: &Channel, key: Bytes, range_end: Bytes, expected: u32) -> anyhow::Result<()> {
-    let request = RangeRequest {
-        key,
-        range_end,
-        ..RangeRequest::default()
-    };
-    let found = KvClient::new(channel.clone())
-        .range(request)
-        .await?
-        .into_inner()
-        .kvs
-        .len();
-    anyhow::ensure!(
-        found == expected as usize,
-        "a range has {found} keys instead of {expected}"
-    );
+    let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+    let found = KvClient::new(channel.clone()).range(request).await?.into_inner().kvs.len();
+    anyhow::ensure!(found == expected as usize, "a range has {found} keys instead of {expected}");
     Ok(())
 }
 
@@ -214,20 +173,13 @@ struct Objects {
 
 impl Objects {
     fn new(prefix: &'static str, bytes: usize) -> Self {
-        Self {
-            prefix,
-            bytes,
-            revisions: [0; KEYS as usize],
-        }
+        Self { prefix, bytes, revisions: [0; KEYS as usize] }
     }
 
     async fn update(&mut self, channel: &Channel, number: u32) -> anyhow::Result<()> {
         let revision = &mut self.revisions[(number % KEYS) as usize];
-        let request = txn::put_if_unchanged(
-            &key(self.prefix, number),
-            *revision,
-            values::random(self.bytes).into(),
-        );
+        let request =
+            txn::put_if_unchanged(&key(self.prefix, number), *revision, values::random(self.bytes).into());
         let reply = KvClient::new(channel.clone()).txn(request).await?;
         let succeeded;
         (succeeded, *revision) = txn::outcome(reply.get_ref())?;
@@ -264,9 +216,7 @@ async fn kubernetes_updates(cluster: &Cluster, leader: usize) -> anyhow::Result<
     }
     let mut objects = Objects::new("object", OBJECT_BYTES);
     let update = async |number| {
-        objects
-            .update(&channels[number as usize % endpoints.len()], number)
-            .await?;
+        objects.update(&channels[number as usize % endpoints.len()], number).await?;
         one_event(&mut watchers[0]).await
     };
     count(cluster, "update", update).await
@@ -279,15 +229,8 @@ async fn bursts(cluster: &Cluster, channel: &Channel) -> anyhow::Result<Vec<Coun
         if number % BURST_PERIODS != 0 {
             return Ok(());
         }
-        let puts = keys
-            .by_ref()
-            .take(BURST_PUTS as usize)
-            .map(|key| put(channel.clone(), key));
-        puts.collect::<JoinSet<_>>()
-            .join_all()
-            .await
-            .into_iter()
-            .collect()
+        let puts = keys.by_ref().take(BURST_PUTS as usize).map(|key| put(channel.clone(), key));
+        puts.collect::<JoinSet<_>>().join_all().await.into_iter().collect()
     };
     // A new database tries to train a dictionary on its first 2 MiB, and rarely afterwards.
     for number in 0..REQUESTS {
@@ -346,14 +289,9 @@ async fn watch(channel: &Channel, prefix: &str, prev_kv: bool) -> anyhow::Result
         prev_kv,
         ..WatchCreateRequest::default()
     };
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-    let mut replies = WatchClient::new(channel.clone())
-        .watch(requests)
-        .await?
-        .into_inner();
+    let mut replies = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
     let created = replies.message().await?.is_some_and(|reply| reply.created);
     anyhow::ensure!(created, "a watch was not created");
     Ok(replies)

@@ -57,24 +57,15 @@ pub async fn run(plan: &Plan) -> anyhow::Result<()> {
         plan.records || !before.is_empty(),
         "{path} has no figures for {architecture}; add them with --record true"
     );
-    let loads = plan
-        .only
-        .as_ref()
-        .map_or(LOADS.to_vec(), |only| only.split(',').collect());
+    let loads = plan.only.as_ref().map_or(LOADS.to_vec(), |only| only.split(',').collect());
     if let Some(unknown) = loads.iter().find(|load| !LOADS.contains(load)) {
         anyhow::bail!("--only: {unknown:?} is none of {}", LOADS.join(", "));
     }
     let figures = measure(&plan.server, &plan.directory, &loads).await?;
     let grown = report(&figures, &before);
     if plan.records {
-        recorded.0.insert(
-            architecture.to_owned(),
-            before.into_iter().chain(figures).collect(),
-        );
-        return Ok(std::fs::write(
-            &plan.recorded,
-            serde_json::to_string_pretty(&recorded)? + "\n",
-        )?);
+        recorded.0.insert(architecture.to_owned(), before.into_iter().chain(figures).collect());
+        return Ok(std::fs::write(&plan.recorded, serde_json::to_string_pretty(&recorded)? + "\n")?);
     }
     anyhow::ensure!(
         grown.is_empty(),
@@ -123,12 +114,7 @@ mod tests {
     #[test]
     fn only_a_count_above_the_tolerance_or_without_a_record_fails() {
         let put = |instructions, allocations, system_calls| {
-            let counts = Counts {
-                instructions,
-                allocations,
-                system_calls,
-                wake_ups: 20.0,
-            };
+            let counts = Counts { instructions, allocations, system_calls, wake_ups: 20.0 };
             Figures::from([("put".to_owned(), counts)])
         };
         let recorded = put(1000.0, 100.0, 10.0);

@@ -73,23 +73,12 @@ pub struct Point {
 type Picture = (&'static str, &'static str, &'static str, fn(&Point) -> f64);
 
 const PICTURES: [Picture; 8] = [
-    ("limit", "limit=1 over all keys", "median, us", |point| {
-        point.limited_us
-    }),
-    (
-        "past",
-        "limit=1 a hundred thousand revisions ago",
-        "median, us",
-        |point| point.limited_past_us,
-    ),
-    ("count", "count_only over all keys", "median, us", |point| {
-        point.counted_us
-    }),
+    ("limit", "limit=1 over all keys", "median, us", |point| point.limited_us),
+    ("past", "limit=1 a hundred thousand revisions ago", "median, us", |point| point.limited_past_us),
+    ("count", "count_only over all keys", "median, us", |point| point.counted_us),
     ("put", "puts at 1000/s", "p99, us", |point| point.put_p99_us),
     ("cpu", "puts at 1000/s", "CPU, us each", |point| point.put_cpu_us),
-    ("memory", "memory", "resident, MiB", |point| {
-        (point.resident_bytes >> 20) as f64
-    }),
+    ("memory", "memory", "resident, MiB", |point| (point.resident_bytes >> 20) as f64),
     ("stop", "SIGTERM to serving", "s", |point| point.after_stop_s),
     ("restart", "kill -9 to serving", "s", |point| point.after_kill_s),
 ];
@@ -98,10 +87,7 @@ impl Growth {
     /// Writes `growth-of-*.svg`.
     pub(super) fn draw(&self, directory: &Path) -> anyhow::Result<()> {
         let unit = self.growing.unit();
-        let axis = |label| Axis {
-            label,
-            scale: Scale::Logarithmic,
-        };
+        let axis = |label| Axis { label, scale: Scale::Logarithmic };
         for (file, title, label, value) in PICTURES {
             let place = |point: &Point| (point.size as f64, value(point));
             let lines = self.curves.iter().map(|curve| Line {

@@ -130,11 +130,7 @@ pub async fn compare(plan: &Plan) -> anyhow::Result<Growth> {
     anyhow::ensure!(plan.pairs > 0, "--pairs must be 1 at least");
     anyhow::ensure!(!plan.sizes.contains(&0), "--sizes must be 1 at least");
     std::fs::create_dir_all(&plan.directory)?;
-    let mut growth = Growth {
-        growing: plan.growing,
-        value_bytes: plan.value_bytes,
-        curves: Vec::new(),
-    };
+    let mut growth = Growth { growing: plan.growing, value_bytes: plan.value_bytes, curves: Vec::new() };
     for (place, binary) in plan.servers.iter().enumerate() {
         let role = if place == 0 { Role::Judged } else { Role::Other };
         growth.curves.push(follow(binary, role, plan).await?);
@@ -158,11 +154,8 @@ enum Role {
 async fn follow(binary: &str, role: Role, plan: &Plan) -> anyhow::Result<Curve> {
     let (name, unit) = (binary.rsplit('/').next().unwrap_or(binary), plan.growing.unit());
     let mut server = Server::start_one(binary).await?;
-    let mut curve = Curve {
-        server: name.to_owned(),
-        empty_bytes: server.resident_bytes()?,
-        points: Vec::new(),
-    };
+    let mut curve =
+        Curve { server: name.to_owned(), empty_bytes: server.resident_bytes()?, points: Vec::new() };
     let first = First::start(binary, plan.growing, &plan.sizes, plan.value_bytes).await?;
     // Of what takes longer with each key or revision.
     let mut seconds_each = 0.0;
@@ -220,24 +213,11 @@ async fn measure_point(
             (keys, (now - PAST.cast_signed()).max(2))
         }
     };
-    let limited = |revision| RangeRequest {
-        limit: 1,
-        revision,
-        ..whole_prefix()
-    };
-    let counted = |revision| RangeRequest {
-        count_only: true,
-        revision,
-        ..whole_prefix()
-    };
-    let (limited_past, counted_past) = (
-        measure(channel, limited(then)).await?,
-        measure(channel, counted(then)).await?,
-    );
-    let (limited, counted) = (
-        measure(channel, limited(0)).await?,
-        measure(channel, counted(0)).await?,
-    );
+    let limited = |revision| RangeRequest { limit: 1, revision, ..whole_prefix() };
+    let counted = |revision| RangeRequest { count_only: true, revision, ..whole_prefix() };
+    let (limited_past, counted_past) =
+        (measure(channel, limited(then)).await?, measure(channel, counted(then)).await?);
+    let (limited, counted) = (measure(channel, limited(0)).await?, measure(channel, counted(0)).await?);
     let (paged_us_each, pairs_wanted) = match role {
         Role::Judged => {
             let lists = list::list(channel, ListMode::Paged, LISTS, FIGURE_TIME_MAX).await?;
@@ -255,10 +235,7 @@ async fn measure_point(
         rate: Some(PUTS_PER_SECOND),
         length: Length::Time(PUTS_TIME),
     };
-    let first_puts = Load {
-        keys: first.keys,
-        ..puts.clone()
-    };
+    let first_puts = Load { keys: first.keys, ..puts.clone() };
     let first_channels = connection::connect(&[first.server.endpoint()], PUT_CONNECTIONS).await?;
     tokio::time::sleep(SETTLES).await;
     let (series, first_series) = (Series::default(), Series::default());
@@ -326,11 +303,7 @@ async fn put(server: &Server, channels: &[Channel], puts: &Load, series: &Series
 }
 
 fn whole_prefix() -> RangeRequest {
-    RangeRequest {
-        key: "bench/".into(),
-        range_end: "bench0".into(),
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: "bench/".into(), range_end: "bench0".into(), ..RangeRequest::default() }
 }
 
 async fn measure(channel: &Channel, request: RangeRequest) -> anyhow::Result<Summary> {

@@ -24,12 +24,8 @@ use crate::workload::txn::{self, Write};
 use crate::workload::values::Values;
 
 /// Prefixes of what there is much of.
-pub const RESOURCES: [&str; 4] = [
-    "/registry/leases/",
-    "/registry/minions/",
-    "/registry/pods/",
-    "/registry/events/",
-];
+pub const RESOURCES: [&str; 4] =
+    ["/registry/leases/", "/registry/minions/", "/registry/pods/", "/registry/events/"];
 
 /// Bytes of an object.
 const LEASE_BYTES: usize = 800;
@@ -110,8 +106,7 @@ impl Api {
                     }
                     if number < pods {
                         let create = Write::Put(api.value(POD_BYTES, due), 0);
-                        api.send(txn::if_unchanged(&staying_pod(number), 0, create))
-                            .await?;
+                        api.send(txn::if_unchanged(&staying_pod(number), 0, create)).await?;
                     }
                 }
             });
@@ -126,33 +121,20 @@ impl Api {
     pub async fn renew_lease(&self, number: u64, due: Instant) -> Result<(), Status> {
         let node = number % self.leases.len() as u64;
         let key = format!("/registry/leases/kube-node-lease/node-{node:06}");
-        self.update(
-            key.into(),
-            &self.leases[node as usize],
-            self.value(LEASE_BYTES, due),
-        )
-        .await
+        self.update(key.into(), &self.leases[node as usize], self.value(LEASE_BYTES, due)).await
     }
 
     /// A node says how it is.
     pub async fn update_status(&self, number: u64, due: Instant) -> Result<(), Status> {
         let node = number % self.nodes.len() as u64;
         let key = format!("/registry/minions/node-{node:06}");
-        self.update(
-            key.into(),
-            &self.nodes[node as usize],
-            self.value(NODE_BYTES, due),
-        )
-        .await
+        self.update(key.into(), &self.nodes[node as usize], self.value(NODE_BYTES, due)).await
     }
 
     /// Creates a pod, and stores its revision in `cached`.
     pub async fn create_pod(&self, number: u64, cached: &AtomicI64, due: Instant) -> Result<(), Status> {
         let create = Write::Put(self.value(POD_BYTES, due), 0);
-        let request = TxnRequest {
-            failure: Vec::new(),
-            ..txn::if_unchanged(&living_pod(number), 0, create)
-        };
+        let request = TxnRequest { failure: Vec::new(), ..txn::if_unchanged(&living_pod(number), 0, create) };
         let reply = self.send(request).await?;
         let revision = reply.header.as_ref().map_or(0, |header| header.revision);
         cached.store(revision, Ordering::Relaxed);
@@ -164,8 +146,7 @@ impl Api {
 
     /// A pod is bound, or something else has become of it.
     pub async fn update_pod(&self, number: u64, cached: &AtomicI64, due: Instant) -> Result<(), Status> {
-        self.update(living_pod(number), cached, self.value(POD_BYTES, due))
-            .await
+        self.update(living_pod(number), cached, self.value(POD_BYTES, due)).await
     }
 
     /// A pod is gone.
@@ -196,20 +177,13 @@ impl Api {
 
     /// The present revision, by reading a key that is never there.
     pub async fn probe(&self) -> Result<i64, Status> {
-        let request = RangeRequest {
-            key: "/registry/pods".into(),
-            limit: 1,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key: "/registry/pods".into(), limit: 1, ..RangeRequest::default() };
         self.read(request).await
     }
 
     /// Compacts at `revision`.
     pub async fn compact(&self, revision: i64) -> Result<(), Status> {
-        let request = CompactionRequest {
-            revision,
-            physical: false,
-        };
+        let request = CompactionRequest { revision, physical: false };
         let attempt = async |channel| kv(channel).compact(request).await.map(drop);
         self.balancer.call(Effect::AtMostOnce, attempt).await
     }
@@ -218,11 +192,8 @@ impl Api {
     pub async fn list(&self, resource: &str) -> Result<u64, Status> {
         let attempt = async |channel| {
             let listed = list::paged(&mut kv(channel), &range_of(resource), list::PAGE).await;
-            listed.map_err(|error| {
-                error
-                    .downcast()
-                    .unwrap_or_else(|other| Status::internal(other.to_string()))
-            })
+            listed
+                .map_err(|error| error.downcast().unwrap_or_else(|other| Status::internal(other.to_string())))
         };
         self.balancer.call(Effect::Repeatable, attempt).await
     }
@@ -251,11 +222,7 @@ impl Api {
 
     async fn send(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let attempt = async |channel| kv(channel).txn(request.clone()).await;
-        Ok(self
-            .balancer
-            .call(Effect::AtMostOnce, attempt)
-            .await?
-            .into_inner())
+        Ok(self.balancer.call(Effect::AtMostOnce, attempt).await?.into_inner())
     }
 
     async fn update(&self, key: Bytes, cached: &AtomicI64, value: Bytes) -> Result<(), Status> {
@@ -291,16 +258,8 @@ impl Api {
             ..LeaseGrantRequest::default()
         };
         let attempt = async |channel| LeaseClient::new(channel).lease_grant(request).await;
-        let granted = self
-            .balancer
-            .call(Effect::Repeatable, attempt)
-            .await?
-            .into_inner();
-        *lease = Some(EventLease {
-            id: granted.id,
-            granted: Instant::now(),
-            left: EVENTS_PER_LEASE - 1,
-        });
+        let granted = self.balancer.call(Effect::Repeatable, attempt).await?.into_inner();
+        *lease = Some(EventLease { id: granted.id, granted: Instant::now(), left: EVENTS_PER_LEASE - 1 });
         Ok(granted.id)
     }
 }

@@ -71,16 +71,8 @@ async fn page(channel: &Channel, from: &Bytes, revision: i64) -> anyhow::Result<
 /// Fails unless two pages have the same keys, with the same values, revisions, versions and leases.
 fn check_equal(exported: &RangeResponse, live: &RangeResponse) -> anyhow::Result<()> {
     for (exported, live) in exported.kvs.iter().zip(&live.kvs) {
-        let (exported, live) = (
-            KeyValue::decode(exported.clone())?,
-            KeyValue::decode(live.clone())?,
-        );
-        anyhow::ensure!(
-            exported == live,
-            "at the key {:?}, where that has {:?}",
-            exported.key,
-            live.key
-        );
+        let (exported, live) = (KeyValue::decode(exported.clone())?, KeyValue::decode(live.clone())?);
+        anyhow::ensure!(exported == live, "at the key {:?}, where that has {:?}", exported.key, live.key);
     }
     anyhow::ensure!(
         (exported.kvs.len(), exported.count) == (live.kvs.len(), live.count),
@@ -98,14 +90,7 @@ mod tests {
     #[test]
     fn a_changed_lease_or_a_missing_key_is_a_difference() {
         let page = |leases: &[i64]| {
-            let pair = |&lease| {
-                KeyValue {
-                    lease,
-                    ..KeyValue::default()
-                }
-                .encode_to_vec()
-                .into()
-            };
+            let pair = |&lease| KeyValue { lease, ..KeyValue::default() }.encode_to_vec().into();
             RangeResponse {
                 kvs: leases.iter().map(pair).collect(),
                 count: leases.len() as i64,

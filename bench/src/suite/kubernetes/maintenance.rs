@@ -64,11 +64,7 @@ impl Steps<'_> {
         tokio::time::sleep(self.pause).await;
         let began = self.start.elapsed();
         let what = step.await?;
-        println!(
-            "{}: {what}, from {began:.1?} to {:.1?}",
-            self.name,
-            self.start.elapsed()
-        );
+        println!("{}: {what}, from {began:.1?} to {:.1?}", self.name, self.start.elapsed());
         Ok(())
     }
 }

@@ -64,12 +64,7 @@ pub(super) async fn live(name: &str, binary: &str, plan: &Plan) -> anyhow::Resul
         println!("{name}: preloaded {keys} keys in {:.0?}", begun.elapsed());
     }
     api.fill(plan).await?;
-    eprintln!(
-        "{name}: {} nodes and {} pods after {:.0?}",
-        plan.nodes,
-        plan.pods,
-        begun.elapsed()
-    );
+    eprintln!("{name}: {} nodes and {} pods after {:.0?}", plan.nodes, plan.pods, begun.elapsed());
     let watchers = Watchers::open(&api).await?;
     cluster.reset_peak_memory()?;
     let (cpu, disk) = (cluster.usage()?.cpu, cluster.disk_written()?);

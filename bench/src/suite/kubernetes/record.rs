@@ -57,10 +57,7 @@ struct Summaries {
 impl Record {
     /// Returns an empty record of a run that begins at `start`.
     pub fn new(start: Instant) -> Self {
-        Self {
-            start,
-            summaries: Mutex::default(),
-        }
+        Self { start, summaries: Mutex::default() }
     }
 
     /// Returns the number of requests that have failed.
@@ -167,10 +164,7 @@ impl Record {
             shown.extend(is_new.then_some(*due));
             is_new
         });
-        let slowest: Vec<_> = slowest
-            .iter()
-            .map(|(due, took)| format!("{took:.0?} at {due:.1?}"))
-            .collect();
+        let slowest: Vec<_> = slowest.iter().map(|(due, took)| format!("{took:.0?} at {due:.1?}")).collect();
         println!("\n{name}: the longest waits were {}", slowest.join(", "));
     }
 }

@@ -93,12 +93,7 @@ pub fn describe(plan: &Plan) -> String {
 impl Traffic {
     /// Returns the load of a run that begins at `start`, and goes on until [`Traffic::end_at`].
     pub fn new(api: Arc<Api>, record: Arc<Record>, start: Instant) -> Self {
-        Self {
-            api,
-            record,
-            clock: Clock::new(start),
-            pod_writes: tokio::sync::Semaphore::new(IN_FLIGHT_MAX),
-        }
+        Self { api, record, clock: Clock::new(start), pod_writes: tokio::sync::Semaphore::new(IN_FLIGHT_MAX) }
     }
 
     /// Leaves out the requests that are due from `end` on.
@@ -127,9 +122,8 @@ impl Traffic {
             (READS_PER_SECOND, 0.0, Act::Probe),
         ];
         let events = POD_EVENTS.into_iter().enumerate();
-        let streams = periodic
-            .into_iter()
-            .chain(events.map(|(event, after)| (pods, after, Act::Event(event))));
+        let streams =
+            periodic.into_iter().chain(events.map(|(event, after)| (pods, after, Act::Event(event))));
         let streams = streams.map(|(rate, from, act)| Arc::clone(self).stream(rate, from, act));
         let mut streams: JoinSet<_> = streams.collect();
         while let Some(done) = streams.join_next().await {
@@ -141,11 +135,7 @@ impl Traffic {
     /// Does `act` `rate` times a second, starting `from` seconds into the run.
     async fn stream(self: Arc<Self>, rate: f64, from: f64, act: Act) -> anyhow::Result<()> {
         // A pod's task mostly sleeps, so its writes are bounded instead.
-        let tasks_max = if matches!(act, Act::Pod) {
-            usize::MAX
-        } else {
-            IN_FLIGHT_MAX
-        };
+        let tasks_max = if matches!(act, Act::Pod) { usize::MAX } else { IN_FLIGHT_MAX };
         let mut tasks = JoinSet::new();
         for number in 0.. {
             let due = self.clock.start + Duration::from_secs_f64(from + number as f64 / rate);
@@ -192,10 +182,7 @@ impl Traffic {
 
 impl Clock {
     fn new(start: Instant) -> Self {
-        Self {
-            start,
-            end: watch::Sender::new(None),
-        }
+        Self { start, end: watch::Sender::new(None) }
     }
 
     async fn wait_until(&self, due: Instant) -> bool {
@@ -233,8 +220,7 @@ mod tests {
         clock.end.send_replace(Some(start + Duration::from_secs(2)));
         let sent = Mutex::new(Vec::new());
         let write = async |write, due: Instant| {
-            sent.lock()
-                .push((write, (due - start).as_millis(), start.elapsed().as_millis()));
+            sent.lock().push((write, (due - start).as_millis(), start.elapsed().as_millis()));
             if write == PodWrite::Create {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }

@@ -48,9 +48,7 @@ impl Watchers {
         for resource in resources {
             let watch = Watch::open(api, resource, next).await?;
             let (ended, delay_ms) = (watchers.ended.subscribe(), watchers.delay_ms.clone());
-            watchers
-                .streams
-                .spawn(receive(api.clone(), watch, ended, delay_ms));
+            watchers.streams.spawn(receive(api.clone(), watch, ended, delay_ms));
         }
         Ok(watchers)
     }
@@ -108,19 +106,12 @@ impl Watch {
         if !reply.created || reply.canceled {
             return Err(Status::aborted(format!("not created: {}", reply.cancel_reason)));
         }
-        Ok(Self {
-            resource: resource.to_owned(),
-            next,
-            requests,
-            replies,
-        })
+        Ok(Self { resource: resource.to_owned(), next, requests, replies })
     }
 }
 
 fn request(union: RequestUnion) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(union),
-    }
+    WatchRequest { request_union: Some(union) }
 }
 
 async fn receive(
@@ -147,9 +138,8 @@ async fn receive(
             }
             None => {
                 // If the queue is full a request is pending, and if it is closed the replies say why.
-                let _ = watch
-                    .requests
-                    .try_send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
+                let _ =
+                    watch.requests.try_send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
                 continue;
             }
         };
@@ -157,10 +147,7 @@ async fn receive(
             // kube-apiserver lists the resource again. That is harmless for a quiet one, which resumes at an
             // old revision.
             if is_busy {
-                println!(
-                    "the watch of {} was compacted at revision {}",
-                    watch.resource, watch.next
-                );
+                println!("the watch of {} was compacted at revision {}", watch.resource, watch.next);
                 sum.errors += 1;
             }
             watch = Watch::open(&api, watch.resource, api.probe().await? + 1).await?;
@@ -174,9 +161,7 @@ async fn receive(
             reply.cancel_reason
         );
         if reply.events.is_empty() {
-            watch.next = watch
-                .next
-                .max(reply.header.map_or(0, |header| header.revision) + 1);
+            watch.next = watch.next.max(reply.header.map_or(0, |header| header.revision) + 1);
         }
         // Of what never changes nobody reads.
         is_busy |= !reply.events.is_empty();

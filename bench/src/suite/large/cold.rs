@@ -60,9 +60,7 @@ impl Cold {
         };
         let meter = target.meter.clone();
         let expected = self.expected_count(request);
-        meter
-            .supervise("stopping", target.member().end(Signal::TERM))
-            .await?;
+        meter.supervise("stopping", target.member().end(Signal::TERM)).await?;
         target.member().empty_caches()?;
 
         meter.clear();
@@ -109,12 +107,9 @@ impl Cold {
         target.replace_member(plan, Values::Random).await?;
         target.data.keys = self.objects.count;
         let meter = target.meter.clone();
-        let before_updates = meter
-            .supervise("loading", self.put(target, self.objects.all()))
-            .await?;
-        target.prepared_revision = meter
-            .supervise("updating", self.put(target, self.objects.updated()))
-            .await?;
+        let before_updates = meter.supervise("loading", self.put(target, self.objects.all())).await?;
+        target.prepared_revision =
+            meter.supervise("updating", self.put(target, self.objects.updated())).await?;
         meter.settle(plan.settle).await;
         target.member().set_memory_limit(self.memory_limit.take());
         Ok(*self.before_updates.insert(before_updates))
@@ -123,10 +118,7 @@ impl Cold {
     /// Puts the objects with `numbers`, and returns the revision afterwards.
     async fn put(&self, target: &mut Target, numbers: impl Iterator<Item = u64>) -> anyhow::Result<i64> {
         let puts = numbers.map(|number| self.objects.put_request(number));
-        target
-            .data
-            .send(&target.channel, puts, PUTS_PER_TXN, &target.meter.bar)
-            .await?;
+        target.data.send(&target.channel, puts, PUTS_PER_TXN, &target.meter.bar).await?;
         rpc::revision(&target.channel).await
     }
 
@@ -173,10 +165,7 @@ async fn list_at_once(
     while let Some(listed) = lists.join_next().await {
         found += listed??;
     }
-    ensure!(
-        found == expected,
-        "the lists have {found} objects instead of {expected}"
-    );
+    ensure!(found == expected, "the lists have {found} objects instead of {expected}");
     Ok(format!("{found} objects"))
 }
 
@@ -188,10 +177,7 @@ async fn resume_watch(target: &Target, revision: i64, expected: u64) -> anyhow::
     bar.set_length(expected);
     let mut events = 0;
     while events < expected {
-        let response = watcher
-            .next()
-            .await
-            .with_context(|| format!("after {events} events"))?;
+        let response = watcher.next().await.with_context(|| format!("after {events} events"))?;
         events += response.events.len() as u64;
         bar.set_position(events);
     }

@@ -46,13 +46,7 @@ pub(super) struct Data {
 impl Data {
     /// Describes an empty member that is about to be loaded.
     pub(super) fn new(keys: u64, value_bytes: usize, values: Values) -> Self {
-        Self {
-            keys,
-            value_bytes,
-            values,
-            rows: 0,
-            before_deletion: None,
-        }
+        Self { keys, value_bytes, values, rows: 0, before_deletion: None }
     }
 
     /// Returns the number of every key once, in an order in which consecutive keys are far apart.
@@ -67,9 +61,7 @@ impl Data {
         };
         // A stride near the golden ratio spreads every run of keys evenly.
         let stride = (keys * 618 / 1000..=keys + 1).find(is_coprime).unwrap_or(1);
-        (0..keys).scan(0, move |number, _| {
-            Some(std::mem::replace(number, (*number + stride) % keys))
-        })
+        (0..keys).scan(0, move |number, _| Some(std::mem::replace(number, (*number + stride) % keys)))
     }
 
     /// Returns the numbers of the 10% of the keys that the deletion and the revocation remove.
@@ -102,10 +94,8 @@ impl Data {
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
         let (values, value_bytes) = (self.values, self.value_bytes);
-        let puts = numbers.map(|number| PutRequest {
-            lease,
-            ..put_request(key(number), values.generate(value_bytes))
-        });
+        let puts = numbers
+            .map(|number| PutRequest { lease, ..put_request(key(number), values.generate(value_bytes)) });
         let puts_per_txn = PUTS_PER_TXN_MAX.min(VALUE_BYTES_MAX / value_bytes.max(1));
         self.send(channel, puts, puts_per_txn, bar).await
     }
@@ -146,10 +136,7 @@ pub(super) fn key(number: u64) -> Bytes {
 
 /// Returns a linearizable read of the keys with `numbers`.
 pub(super) fn range_request(numbers: Range<u64>) -> RangeRequest {
-    RangeRequest {
-        range_end: key(numbers.end),
-        ..get_request(key(numbers.start))
-    }
+    RangeRequest { range_end: key(numbers.end), ..get_request(key(numbers.start)) }
 }
 
 /// Whether `status` is a running member's timeout or refusal for now, as opposed to a rejection or a lost

@@ -76,10 +76,7 @@ impl LightClient {
                 _ = stop => Ok(()),
             }
         });
-        let mut client = Self {
-            shared,
-            thread: Some(thread),
-        };
+        let mut client = Self { shared, thread: Some(thread) };
         if ready.await.is_err() {
             client.finish().await?;
         }
@@ -99,12 +96,7 @@ impl LightClient {
             [&self.shared.puts, &self.shared.gets, &self.shared.events].map(|record| *record.lock());
         let [put, get, event] = records.map(Record::longest);
         let errors = records.iter().map(|record| record.errors).sum();
-        Waits {
-            put,
-            get,
-            event,
-            errors,
-        }
+        Waits { put, get, event, errors }
     }
 }
 
@@ -117,10 +109,8 @@ impl Shared {
 
         let (acknowledged, mut awaited) = mpsc::channel(AWAITED_EVENTS_MAX);
         let puts = self.repeat(async move || {
-            let revision = wait_for(&self.puts, Instant::now(), async || {
-                put(channel, KEY, "value").await
-            })
-            .await;
+            let revision =
+                wait_for(&self.puts, Instant::now(), async || put(channel, KEY, "value").await).await;
             // The receiver outlives this loop.
             let _ = acknowledged.send((revision, Instant::now())).await;
         });
@@ -138,10 +128,8 @@ impl Shared {
                     };
                     while received < revision {
                         if let Some(event) = watcher.next().await?.events.pop() {
-                            received = Event::decode(event)?
-                                .kv
-                                .context("an event without a key")?
-                                .mod_revision;
+                            received =
+                                Event::decode(event)?.kv.context("an event without a key")?.mod_revision;
                         }
                     }
                     stream = Some(watcher);
@@ -197,10 +185,7 @@ mod tests {
         let record = Mutex::default();
         let mut results = [None, None, Some(()), Some(())].into_iter();
         for _ in 0..2 {
-            wait_for(&record, Instant::now(), async || {
-                results.next().unwrap().context("refused")
-            })
-            .await;
+            wait_for(&record, Instant::now(), async || results.next().unwrap().context("refused")).await;
         }
         tokio::time::sleep(10 * RETRY_PAUSE).await;
         assert_eq!(record.lock().longest(), 2 * RETRY_PAUSE);

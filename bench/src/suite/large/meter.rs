@@ -59,23 +59,14 @@ pub(super) struct Meter {
 impl Meter {
     /// Returns a meter that ends work after `stall` without progress.
     pub(super) fn new(bar: ProgressBar, stall: Duration) -> Self {
-        Self {
-            bar,
-            stall,
-            processes: Rc::default(),
-        }
+        Self { bar, stall, processes: Rc::default() }
     }
 
     /// Discards all samples, and counts what the loaded member's `process` uses from now on.
     pub(super) fn reset(&self, process: Process) -> anyhow::Result<()> {
         process.clear_refs(ClearRefs::PeakRSS)?;
         let first = sample(&process)?;
-        self.processes.replace(vec![Sampled {
-            role: Role::Member,
-            process,
-            first,
-            latest: first,
-        }]);
+        self.processes.replace(vec![Sampled { role: Role::Member, process, first, latest: first }]);
         Ok(())
     }
 
@@ -87,12 +78,7 @@ impl Meter {
     /// Adds a new `process`, and counts all that it has used since its start.
     pub(super) fn add(&self, role: Role, process: Process) {
         let first = Cost::default();
-        self.processes.borrow_mut().push(Sampled {
-            role,
-            process,
-            first,
-            latest: first,
-        });
+        self.processes.borrow_mut().push(Sampled { role, process, first, latest: first });
     }
 
     /// Returns what the processes of `role` have used since [`Meter::reset`].
@@ -146,13 +132,7 @@ impl Meter {
 
     fn sum(&self, is_selected: impl Fn(Role) -> bool) -> Cost {
         let mut sum = Cost::default();
-        for Sampled {
-            role,
-            process,
-            first,
-            latest,
-        } in self.processes.borrow_mut().iter_mut()
-        {
+        for Sampled { role, process, first, latest } in self.processes.borrow_mut().iter_mut() {
             // A process that has ended keeps its last sample.
             if let Ok(now) = sample(process) {
                 latest.cpu = latest.cpu.max(now.cpu);

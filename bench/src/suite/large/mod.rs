@@ -77,9 +77,7 @@ impl Plan {
 pub(crate) async fn run(plan: &Plan) -> anyhow::Result<()> {
     let signals = StopSignals::catch()?;
     let style = ProgressStyle::with_template("{prefix} {msg:20} {wide_bar} {percent:>3}%  {elapsed}")?;
-    let bar = ProgressBar::no_length()
-        .with_style(style)
-        .with_finish(ProgressFinish::AndClear);
+    let bar = ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear);
     let mut target = Target::start(plan, Meter::new(bar, plan.stall)).await?;
     let mut output = std::io::stdout();
     let result = signals.run(run_steps(plan, &mut target, &mut output)).await;
@@ -90,10 +88,7 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<()> {
 /// are any.
 async fn run_steps(plan: &Plan, target: &mut Target, output: &mut impl Write) -> anyhow::Result<()> {
     let bar = target.meter.bar.clone();
-    let needs_load = plan
-        .steps
-        .iter()
-        .any(|step| !matches!(step, Step::Recovery(_) | Step::Cold(_)));
+    let needs_load = plan.steps.iter().any(|step| !matches!(step, Step::Recovery(_) | Step::Cold(_)));
     let is_selected = |step: &Step| (*step == Step::Load && needs_load) || plan.steps.contains(step);
     let steps: Vec<Step> = Step::all().filter(is_selected).collect();
     let mut cold = None;
@@ -120,10 +115,7 @@ async fn run_steps(plan: &Plan, target: &mut Target, output: &mut impl Write) ->
         bar.suspend(|| writeln!(output, "{text}"))?;
         target.delete_joiner().await?;
         if !row.is_ok_and(|row| row.is_none_or(|row| row.outcome.is_ok())) {
-            anyhow::ensure!(
-                step != Step::Load,
-                "the load failed, and every other step needs its keys"
-            );
+            anyhow::ensure!(step != Step::Load, "the load failed, and every other step needs its keys");
             failed.push(step.name());
         }
     }
@@ -153,10 +145,7 @@ async fn measure(plan: &Plan, target: &mut Target, step: Step) -> anyhow::Result
     let time = start.elapsed();
     let (mut member, mut joiner) = (meter.cost(Role::Member), meter.cost(Role::Joiner));
     let volume = counter.read()?;
-    let joiner_volume = target
-        .joiner_volume
-        .as_ref()
-        .map_or(Ok(None), VolumeCounter::read)?;
+    let joiner_volume = target.joiner_volume.as_ref().map_or(Ok(None), VolumeCounter::read)?;
 
     // Work that a step leaves behind, such as writing tombstones, can also delay clients and take memory.
     if outcome.is_ok() {
@@ -167,10 +156,7 @@ async fn measure(plan: &Plan, target: &mut Target, step: Step) -> anyhow::Result
     joiner.peak_bytes = meter.cost(Role::Joiner).peak_bytes;
     let waits = client.waits();
     if outcome.is_ok() {
-        outcome = meter
-            .supervise("counting keys", steps::check_keys(target))
-            .await
-            .and(outcome);
+        outcome = meter.supervise("counting keys", steps::check_keys(target)).await.and(outcome);
     }
     Ok(Row {
         step,

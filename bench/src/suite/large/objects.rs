@@ -19,12 +19,8 @@ pub(super) const PODS: &str = "/registry/pods/";
 /// The prefix of the pods of one namespace.
 pub(super) const PODS_OF_NAMESPACE: &str = "/registry/pods/ns-000/";
 /// The prefixes of all resources. Each has a quarter of the objects.
-pub(super) const RESOURCES: [&str; 4] = [
-    PODS,
-    "/registry/configmaps/",
-    "/registry/secrets/",
-    "/registry/replicasets/",
-];
+pub(super) const RESOURCES: [&str; 4] =
+    [PODS, "/registry/configmaps/", "/registry/secrets/", "/registry/replicasets/"];
 /// The number of namespaces. It is prime, so that each has objects of every resource.
 const NAMESPACES: u64 = 97;
 /// The distance between the objects that get a second revision.
@@ -48,29 +44,16 @@ impl Objects {
         command.args(["--decompress", "--stdout", "--"]).arg(path);
         let output = command.output().await.context("the cold steps need xz")?;
         let errors = String::from_utf8_lossy(&output.stderr);
-        ensure!(
-            output.status.success(),
-            "cannot read --cold-objects: {}",
-            errors.trim()
-        );
+        ensure!(output.status.success(), "cannot read --cold-objects: {}", errors.trim());
         let changes = recording::parse(str::from_utf8(&output.stdout)?)?;
-        Self::new(
-            changes.into_iter().filter_map(|change| change.value).collect(),
-            bytes,
-        )
+        Self::new(changes.into_iter().filter_map(|change| change.value).collect(), bytes)
     }
 
     fn new(recorded: Vec<Bytes>, bytes: u64) -> anyhow::Result<Self> {
-        let total: usize = recorded
-            .iter()
-            .map(|value| value.len() + random_bytes(value))
-            .sum();
+        let total: usize = recorded.iter().map(|value| value.len() + random_bytes(value)).sum();
         ensure!(total > 0, "the history has no values");
         let mean = total.div_ceil(recorded.len()) as u64;
-        Ok(Self {
-            recorded,
-            count: KEYS_MIN.max(bytes / mean),
-        })
+        Ok(Self { recorded, count: KEYS_MIN.max(bytes / mean) })
     }
 
     /// Returns the numbers of all objects.
@@ -118,10 +101,7 @@ mod tests {
         let puts = Vec::from_iter(objects.all().map(|number| objects.put_request(number)));
         assert_eq!(puts.iter().map(|put| put.value.len()).sum::<usize>(), 120 * 776);
         assert_eq!(puts.iter().map(|put| &put.key).collect::<HashSet<_>>().len(), 776);
-        assert_eq!(
-            RESOURCES.map(|prefix| count_with_prefix(objects.all(), prefix)),
-            [194; 4]
-        );
+        assert_eq!(RESOURCES.map(|prefix| count_with_prefix(objects.all(), prefix)), [194; 4]);
         assert_eq!(count_with_prefix(objects.all(), PODS_OF_NAMESPACE), 2);
         assert_eq!(count_with_prefix(objects.updated(), PODS), 39);
     }

@@ -109,9 +109,7 @@ async fn load(plan: &Plan, target: &mut Target) -> anyhow::Result<(i64, u32)> {
     let (meter, numbers) = (target.meter.clone(), target.data.scattered());
     meter.supervise("loading", steps::put(target, numbers, 0)).await?;
     let revision = target.prepared_revision;
-    let hash = meter
-        .supervise("hashing", hash_at(&target.channel, revision))
-        .await?;
+    let hash = meter.supervise("hashing", hash_at(&target.channel, revision)).await?;
     Ok((revision, hash))
 }
 
@@ -131,23 +129,10 @@ async fn restore(target: &mut Target, tool: &Path, loaded: (i64, u32)) -> anyhow
         let (start, ()) = timed(wait_until_serving(member)).await?;
         Ok(format!("restore {restore:.1?}; start {start:.1?}"))
     };
-    let mut row = measured(
-        &meter,
-        Outage::Restore,
-        target.data.index_bytes(),
-        volume,
-        restoring,
-    )
-    .await?;
+    let mut row = measured(&meter, Outage::Restore, target.data.index_bytes(), volume, restoring).await?;
     if let Some(restored) = &mut restored {
         if row.outcome.is_ok() {
-            check_hash(
-                &meter,
-                &restored.first_member().connect().await?,
-                loaded,
-                &mut row,
-            )
-            .await;
+            check_hash(&meter, &restored.first_member().connect().await?, loaded, &mut row).await;
         }
         restored.first_member().end(Signal::KILL).await?;
     }
@@ -159,9 +144,7 @@ async fn export(target: &mut Target) -> anyhow::Result<Row> {
     let (meter, directory) = (target.meter.clone(), target.cluster.scratch_directory()?);
     target.member().set_archive(Some(directory.path()))?;
     let archived = meter.supervise("archiving", write_base(target)).await;
-    let command = target
-        .member()
-        .export_command(&directory.path().join("export.db"))?;
+    let command = target.member().export_command(&directory.path().join("export.db"))?;
     target.member().set_archive(None)?;
     archived?;
     page_cache::evict(directory.path())?;
@@ -170,19 +153,10 @@ async fn export(target: &mut Target) -> anyhow::Result<Row> {
     let exporting = async {
         let line = first_line(&run(&meter, command).await?);
         let size = line.split_once(&keys).map(|(_, size)| size.trim_end_matches(')'));
-        Ok(size
-            .with_context(|| format!("the export lacks keys: {line}"))?
-            .to_owned())
+        Ok(size.with_context(|| format!("the export lacks keys: {line}"))?.to_owned())
     };
     let volume = target.member().count_volume_io()?;
-    measured(
-        &meter,
-        Outage::Export,
-        target.data.index_bytes(),
-        volume,
-        exporting,
-    )
-    .await
+    measured(&meter, Outage::Export, target.data.index_bytes(), volume, exporting).await
 }
 
 /// Runs `work`, which adds its processes to `meter` and returns the row's note.
@@ -212,10 +186,7 @@ async fn measured(
 async fn check_hash(meter: &Meter, channel: &Channel, (revision, expected): (i64, u32), row: &mut Row) {
     let check = async {
         let found = hash_at(channel, revision).await?;
-        ensure!(
-            found == expected,
-            "HashKV is {found:08x} instead of {expected:08x}"
-        );
+        ensure!(found == expected, "HashKV is {found:08x} instead of {expected:08x}");
         Ok(())
     };
     if row.outcome.is_ok()
@@ -256,9 +227,7 @@ async fn write_base(target: &mut Target) -> anyhow::Result<()> {
 
 /// Runs `etcd` on the member's directory for one put.
 async fn write_with(target: &mut Target, etcd: &Path) -> anyhow::Result<()> {
-    let own = target
-        .member()
-        .replace_binary(etcd.to_string_lossy().into_owned());
+    let own = target.member().replace_binary(etcd.to_string_lossy().into_owned());
     let started = target.start_again().await;
     target.member().replace_binary(own);
     started?;
@@ -281,11 +250,7 @@ async fn wait_until_serving(member: &mut Server) -> anyhow::Result<()> {
 
 /// Runs `command` while `meter` samples it, and returns its standard output if it succeeds.
 async fn run(meter: &Meter, mut command: Command) -> anyhow::Result<String> {
-    let child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn();
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn();
     let child = child.with_context(|| format!("cannot start {:?}", command.as_std()))?;
     let pid = child.id().context("the command has no process")?;
     meter.add(Role::Member, Process::new(pid.cast_signed())?);
@@ -301,9 +266,7 @@ fn first_line(text: &str) -> String {
 
 async fn is_kelson(server: &str) -> anyhow::Result<bool> {
     let output = Command::new(server).arg("--version").output().await?;
-    Ok(String::from_utf8_lossy(&output.stdout)
-        .to_lowercase()
-        .contains("kelson"))
+    Ok(String::from_utf8_lossy(&output.stdout).to_lowercase().contains("kelson"))
 }
 
 /// Finds etcdutl in the directory of `etcd`, or else on `PATH`.

@@ -43,22 +43,16 @@ pub(super) struct Row {
 
 /// Returns the run's settings and the head of the table.
 pub(super) fn heading(plan: &Plan) -> String {
-    let Plan {
-        server,
-        keys,
-        value_bytes,
-        cold,
-        ..
-    } = plan;
+    let Plan { server, keys, value_bytes, cold, .. } = plan;
     let mut lines = vec![format!("{server}: one member")];
     if !plan.steps.iter().all(|step| matches!(step, Step::Cold(_))) {
         lines[0] += &format!(", {keys} keys with random values of {value_bytes} B");
         lines.push("The steps from restore to adopt have compressible values instead, which were put in scattered key order.".to_owned());
     }
     if plan.has_cold_steps() {
-        let limit = cold.memory_bytes.map_or("no memory limit".to_owned(), |bytes| {
-            format!("a memory limit of {} MiB", bytes >> 20)
-        });
+        let limit = cold
+            .memory_bytes
+            .map_or("no memory limit".to_owned(), |bytes| format!("a memory limit of {} MiB", bytes >> 20));
         lines.push(format!(
             "The cold steps have {} MiB of Kubernetes objects, and {limit}. Their time includes the start.",
             cold.bytes >> 20
@@ -89,12 +83,7 @@ pub(super) fn measured(plan: &Plan, row: &Row) -> String {
         Ok(note) => note.clone(),
         Err(error) => format!("FAILED: {error:#}"),
     };
-    let text = line(
-        plan,
-        row.step.name(),
-        row.cells(row.member, row.waits, row.volume),
-        &note,
-    );
+    let text = line(plan, row.step.name(), row.cells(row.member, row.waits, row.volume), &note);
     match row.joiner {
         Some((cost, volume)) => {
             text + "\n" + &line(plan, "joiner", row.cells(cost, None, volume), "the new member")
@@ -128,26 +117,18 @@ impl Row {
             let [read, written] = [io.read_bytes, io.written_bytes].map(|bytes| format!("{:.1}", mib(bytes)));
             [io.reads.to_string(), read, io.writes.to_string(), written]
         });
-        cost.into_iter()
-            .chain(waits.unwrap_or_default())
-            .chain(volume.unwrap_or_default())
+        cost.into_iter().chain(waits.unwrap_or_default()).chain(volume.unwrap_or_default())
     }
 }
 
 /// Returns the titles between a row's step and its note.
 fn columns(plan: &Plan) -> impl Iterator<Item = &'static str> {
-    COLUMNS
-        .into_iter()
-        .chain(plan.volume.into_iter().flat_map(|_| VOLUME_COLUMNS))
+    COLUMNS.into_iter().chain(plan.volume.into_iter().flat_map(|_| VOLUME_COLUMNS))
 }
 
 /// Returns one line of the table. Columns beyond `cells` stay empty.
 fn line(plan: &Plan, label: &str, cells: impl IntoIterator<Item = String>, note: &str) -> String {
     let mut cells = cells.into_iter();
     let padded = columns(plan).map(|title| format!("{:>1$}", cells.next().unwrap_or_default(), title.len()));
-    format!(
-        "| {label:13} | {} | {} |",
-        Vec::from_iter(padded).join(" | "),
-        note.replace(['|', '\n'], " ")
-    )
+    format!("| {label:13} | {} | {} |", Vec::from_iter(padded).join(" | "), note.replace(['|', '\n'], " "))
 }

@@ -150,13 +150,8 @@ impl Step {
             }
             Self::OldPage if target.data.before_deletion.is_none() => delete(target).await.map(drop),
             Self::Revoke => {
-                let request = LeaseGrantRequest {
-                    id: LEASE,
-                    ttl: LEASE_TTL_SECONDS,
-                };
-                LeaseClient::new(target.channel.clone())
-                    .lease_grant(request)
-                    .await?;
+                let request = LeaseGrantRequest { id: LEASE, ttl: LEASE_TTL_SECONDS };
+                LeaseClient::new(target.channel.clone()).lease_grant(request).await?;
                 put_deletable(target, LEASE).await
             }
             _ => Ok(()),
@@ -205,33 +200,22 @@ impl FromStr for Step {
     fn from_str(text: &str) -> Result<Self, String> {
         let step = Self::all().find(|step| step.name() == text);
         step.ok_or_else(|| {
-            format!(
-                "the steps are {}",
-                Vec::from_iter(Self::all().map(Self::name)).join(", ")
-            )
+            format!("the steps are {}", Vec::from_iter(Self::all().map(Self::name)).join(", "))
         })
     }
 }
 
 /// Checks that the member has as many keys as the steps so far must have left.
 pub(super) async fn check_keys(target: &Target) -> anyhow::Result<()> {
-    let found = count(&target.channel, range_request(0..target.data.keys))
-        .await?
-        .0;
+    let found = count(&target.channel, range_request(0..target.data.keys)).await?.0;
     let expected = target.data.live_keys();
-    ensure!(
-        found == expected,
-        "the member has {found} keys instead of {expected}"
-    );
+    ensure!(found == expected, "the member has {found} keys instead of {expected}");
     Ok(())
 }
 
 /// Returns the number of keys that `request` selects, and the current revision.
 async fn count(channel: &Channel, request: RangeRequest) -> anyhow::Result<(u64, i64)> {
-    let request = RangeRequest {
-        count_only: true,
-        ..request
-    };
+    let request = RangeRequest { count_only: true, ..request };
     let response = retry(|| async { kv(channel).range(request.clone()).await }).await?;
     Ok((response.count.try_into()?, revision_of(response.header)?))
 }
@@ -241,10 +225,7 @@ pub(super) async fn put(
     numbers: impl Iterator<Item = u64>,
     lease: i64,
 ) -> anyhow::Result<()> {
-    target
-        .data
-        .put(&target.channel, numbers, lease, &target.meter.bar)
-        .await?;
+    target.data.put(&target.channel, numbers, lease, &target.meter.bar).await?;
     target.prepared_revision = count(&target.channel, range_request(0..1)).await?.1;
     Ok(())
 }
@@ -256,10 +237,7 @@ async fn put_deletable(target: &mut Target, lease: i64) -> anyhow::Result<()> {
 }
 
 async fn database_size(target: &mut Target) -> anyhow::Result<String> {
-    Ok(format!(
-        "database of {} MiB",
-        target.member().status().await?.db_size >> 20
-    ))
+    Ok(format!("database of {} MiB", target.member().status().await?.db_size >> 20))
 }
 
 /// Receives a snapshot, and discards it. Empty messages count as neither data nor progress.
@@ -278,19 +256,12 @@ pub(super) async fn snapshot(target: &Target) -> anyhow::Result<String> {
         }
     }
     let first_byte = first_byte.context("the snapshot is empty")?;
-    Ok(format!(
-        "{} MiB; first byte after {first_byte:.1?}; longest silence {silence:.1?}",
-        bytes >> 20
-    ))
+    Ok(format!("{} MiB; first byte after {first_byte:.1?}; longest silence {silence:.1?}", bytes >> 20))
 }
 
 /// Starts a learner, and waits until it serves all keys.
 async fn join(target: &mut Target) -> anyhow::Result<String> {
-    let (revision, keys, bar) = (
-        target.prepared_revision,
-        target.data.keys,
-        target.meter.bar.clone(),
-    );
+    let (revision, keys, bar) = (target.prepared_revision, target.data.keys, target.meter.bar.clone());
     let joiner = target.start_joiner().await?;
     bar.set_length(revision.try_into()?);
     let mut channel = None;
@@ -299,9 +270,7 @@ async fn join(target: &mut Target) -> anyhow::Result<String> {
         match &channel {
             None => channel = joiner.connect().await.ok(),
             Some(channel) => {
-                let applied = count(channel, learner_request(1))
-                    .await
-                    .map_or(0, |(_, applied)| applied);
+                let applied = count(channel, learner_request(1)).await.map_or(0, |(_, applied)| applied);
                 if applied >= revision {
                     break channel;
                 }
@@ -313,32 +282,20 @@ async fn join(target: &mut Target) -> anyhow::Result<String> {
     let found = count(channel, learner_request(keys)).await?.0;
     ensure!(found == keys, "the learner has {found} keys instead of {keys}");
     let metrics = joiner.gauge().metrics().await?;
-    let has_snapshot = metrics
-        .sum("etcd_network_snapshot_receive_success")
-        .is_some_and(|count| count > 0.0);
-    Ok(if has_snapshot {
-        "from a snapshot"
-    } else {
-        "from the log"
-    }
-    .to_owned())
+    let has_snapshot = metrics.sum("etcd_network_snapshot_receive_success").is_some_and(|count| count > 0.0);
+    Ok(if has_snapshot { "from a snapshot" } else { "from the log" }.to_owned())
 }
 
 /// Returns a read of the first `keys` keys that is serializable, because a learner refuses any other.
 fn learner_request(keys: u64) -> RangeRequest {
-    RangeRequest {
-        serializable: true,
-        ..range_request(0..keys)
-    }
+    RangeRequest { serializable: true, ..range_request(0..keys) }
 }
 
 /// Compacts the history before the light client's start, so that its watcher can resume. Returns the rows
 /// removed.
 pub(super) async fn compact(target: &mut Target, physical: bool) -> anyhow::Result<u64> {
     let revision = target.prepared_revision;
-    kv(&target.channel)
-        .compact(CompactionRequest { revision, physical })
-        .await?;
+    kv(&target.channel).compact(CompactionRequest { revision, physical }).await?;
     let live_keys = target.data.live_keys();
     Ok(std::mem::replace(&mut target.data.rows, live_keys) - live_keys)
 }
@@ -346,15 +303,7 @@ pub(super) async fn compact(target: &mut Target, physical: bool) -> anyhow::Resu
 async fn delete(target: &mut Target) -> anyhow::Result<String> {
     let RangeRequest { key, range_end, .. } = target.data.deletable_request();
     let mut client = kv(&target.channel);
-    remove_deletable(
-        target,
-        client.delete_range(DeleteRangeRequest {
-            key,
-            range_end,
-            prev_kv: false,
-        }),
-    )
-    .await
+    remove_deletable(target, client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: false })).await
 }
 
 /// Runs `call`, which removes the deletable keys. If the member's request timeout ends the call, waits for
@@ -373,10 +322,7 @@ async fn remove_deletable<T>(
             while count(&target.channel, range_request(0..1)).await?.0 > 0 {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Ok(format!(
-                "{keys} keys; applied after the error {:?}",
-                status.message()
-            ))
+            Ok(format!("{keys} keys; applied after the error {:?}", status.message()))
         }
         Err(status) => Err(status.into()),
     }
@@ -390,10 +336,7 @@ async fn old_page(target: &Target) -> anyhow::Result<String> {
     };
     let page = kv(&target.channel).range(request).await?.into_inner();
     let note = format!("{} of {} keys", page.kvs.len(), page.count);
-    ensure!(
-        page.kvs.len() == PAGE_KEYS && page.count as u64 == target.data.keys,
-        "the page has {note}"
-    );
+    ensure!(page.kvs.len() == PAGE_KEYS && page.count as u64 == target.data.keys, "the page has {note}");
     Ok(note)
 }
 

@@ -42,16 +42,10 @@ impl Target {
     /// Starts an empty member.
     pub(super) async fn start(plan: &Plan, meter: Meter) -> anyhow::Result<Self> {
         std::fs::create_dir_all(&plan.directory).with_context(|| plan.directory.display().to_string())?;
-        let mut setup = Setup {
-            keeps_logs: true,
-            volume: plan.volume,
-            ..Setup::of(1)
-        };
+        let mut setup = Setup { keeps_logs: true, volume: plan.volume, ..Setup::of(1) };
         let quota_per_key = QUOTA_FACTOR * (plan.value_bytes as u64 + ROW_OVERHEAD_BYTES);
         setup.quota_bytes = setup.quota_bytes.max(plan.keys.saturating_mul(quota_per_key));
-        setup.quota_bytes = setup
-            .quota_bytes
-            .max(plan.cold.bytes.saturating_mul(QUOTA_FACTOR));
+        setup.quota_bytes = setup.quota_bytes.max(plan.cold.bytes.saturating_mul(QUOTA_FACTOR));
         let mut cluster = Cluster::start_with(&plan.server, setup, &plan.directory).await?;
         meter.reset(cluster.first_member().process()?)?;
         Ok(Self {
@@ -84,9 +78,7 @@ impl Target {
     pub(super) async fn recover(&mut self) -> anyhow::Result<()> {
         let meter = self.meter.clone();
         if let Err(error) = meter.supervise("connecting", self.wait_until_serving()).await {
-            meter
-                .bar
-                .suspend(|| eprintln!("restarting the member: {error:#}"));
+            meter.bar.suspend(|| eprintln!("restarting the member: {error:#}"));
             self.member().end(Signal::KILL).await?;
             meter.supervise("restarting", self.start_again()).await?;
         }
@@ -96,8 +88,7 @@ impl Target {
     /// Starts the member after its process has ended, and waits until it serves a linearizable read.
     pub(super) async fn start_again(&mut self) -> anyhow::Result<()> {
         self.member().respawn()?;
-        self.meter
-            .add(Role::Member, self.cluster.first_member().process()?);
+        self.meter.add(Role::Member, self.cluster.first_member().process()?);
         self.wait_until_serving().await
     }
 
@@ -118,10 +109,7 @@ impl Target {
     /// Adds a learner and starts its process, without waiting until it serves.
     pub(super) async fn start_joiner(&mut self) -> anyhow::Result<&mut Server> {
         let unstarted = self.cluster.joining_member_in(&self.directory)?;
-        let request = MemberAddRequest {
-            peer_ur_ls: vec![unstarted.peer_url()],
-            is_learner: true,
-        };
+        let request = MemberAddRequest { peer_ur_ls: vec![unstarted.peer_url()], is_learner: true };
         let client = ClusterClient::new(self.channel.clone());
         retry(|| async { client.clone().member_add(request.clone()).await }).await?;
         self.joiner_volume = Some(unstarted.count_volume_io()?);

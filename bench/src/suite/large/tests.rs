@@ -11,26 +11,12 @@ const STALL: Duration = Duration::from_secs(120);
 /// Returns `KELSON_BIN`, or the server that `cargo test-all` has built. With `--lib` there may be none.
 fn server() -> Option<String> {
     // TARGET/optimized/build/PACKAGE/HASH/out/TEST
-    let built = std::env::current_exe()
-        .unwrap()
-        .ancestors()
-        .nth(5)
-        .unwrap()
-        .join("kelson");
-    let server = std::env::var("KELSON_BIN")
-        .ok()
-        .or_else(|| built.is_file().then(|| built.display().to_string()));
+    let built = std::env::current_exe().unwrap().ancestors().nth(5).unwrap().join("kelson");
+    let server =
+        std::env::var("KELSON_BIN").ok().or_else(|| built.is_file().then(|| built.display().to_string()));
     if server.is_none() {
-        assert!(
-            std::env::var_os("KELSON_REQUIRE_ALL").is_none(),
-            "this test needs the server"
-        );
-        writeln!(
-            std::io::stderr(),
-            "skipped: a test of `large` needs {}",
-            built.display()
-        )
-        .unwrap();
+        assert!(std::env::var_os("KELSON_REQUIRE_ALL").is_none(), "this test needs the server");
+        writeln!(std::io::stderr(), "skipped: a test of `large` needs {}", built.display()).unwrap();
     }
     server
 }
@@ -59,16 +45,9 @@ async fn run_small(
         directory: directory.path().to_owned(),
     };
     let data_directories = || {
-        directory
-            .path()
-            .read_dir()
-            .unwrap()
-            .filter(|entry| entry.as_ref().unwrap().path().is_dir())
-            .count()
+        directory.path().read_dir().unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir()).count()
     };
-    let mut target = Target::start(&plan, Meter::new(ProgressBar::hidden(), STALL))
-        .await
-        .unwrap();
+    let mut target = Target::start(&plan, Meter::new(ProgressBar::hidden(), STALL)).await.unwrap();
     disturb(&mut target).await;
     let mut output = Vec::new();
     let result = run_steps(&plan, &mut target, &mut output).await;
@@ -77,21 +56,8 @@ async fn run_small(
     assert_eq!(data_directories(), 0);
     let output = String::from_utf8(output).unwrap();
     println!("{output}");
-    let cells = |line: &str| {
-        line.split_terminator('|')
-            .skip(1)
-            .map(|cell| cell.trim().to_owned())
-            .collect()
-    };
-    (
-        result,
-        output
-            .lines()
-            .filter(|line| line.starts_with('|'))
-            .skip(2)
-            .map(cells)
-            .collect(),
-    )
+    let cells = |line: &str| line.split_terminator('|').skip(1).map(|cell| cell.trim().to_owned()).collect();
+    (result, output.lines().filter(|line| line.starts_with('|')).skip(2).map(cells).collect())
 }
 
 fn column(rows: &[Vec<String>], index: usize) -> Vec<&str> {
@@ -108,11 +74,7 @@ async fn every_step_is_measured() {
         "load hashkv snapshot join joiner compact defrag delete old-page revoke restart crash restore export leave adopt"
     );
     // The commands of a recovery can end before their first sample.
-    assert!(
-        column(&rows[..12], 4)
-            .iter()
-            .all(|peak| peak.parse::<u64>().unwrap() > 0)
-    );
+    assert!(column(&rows[..12], 4).iter().all(|peak| peak.parse::<u64>().unwrap() > 0));
     let notes = column(&rows, 11);
     assert_eq!([notes[5], notes[8]], ["10 rows", "10 of 1000 keys"]);
 }
@@ -130,22 +92,12 @@ async fn each_cold_step_includes_a_start() {
 async fn selected_steps_go_on_after_a_dead_member_and_a_failed_step() {
     let Some(server) = server() else { return };
     let take_lease_id_and_kill = async |target: &mut Target| {
-        let request = LeaseGrantRequest {
-            id: steps::LEASE,
-            ttl: 3600,
-        };
-        LeaseClient::new(target.channel.clone())
-            .lease_grant(request)
-            .await
-            .unwrap();
+        let request = LeaseGrantRequest { id: steps::LEASE, ttl: 3600 };
+        LeaseClient::new(target.channel.clone()).lease_grant(request).await.unwrap();
         target.member().end(Signal::KILL).await.unwrap();
     };
-    let (result, rows) = run_small(
-        server,
-        &[Step::Crash, Step::Revoke, Step::OldPage],
-        take_lease_id_and_kill,
-    )
-    .await;
+    let (result, rows) =
+        run_small(server, &[Step::Crash, Step::Revoke, Step::OldPage], take_lease_id_and_kill).await;
     assert_eq!(result.unwrap_err().to_string(), "failed steps: revoke");
     assert_eq!(column(&rows, 0), ["load", "old-page", "revoke", "crash"]);
     assert!(column(&rows, 11)[2].contains("lease already exists"));
@@ -156,11 +108,7 @@ fn the_scattered_order_has_every_key_once() {
     for keys in [100, 1000, 1024, 2310] {
         let data = data::Data::new(keys, 1, crate::workload::values::Values::Compressible);
         let mut numbers = Vec::from_iter(data.scattered());
-        assert!(
-            numbers
-                .windows(2)
-                .all(|pair| pair[0].abs_diff(pair[1]) > keys / 4)
-        );
+        assert!(numbers.windows(2).all(|pair| pair[0].abs_diff(pair[1]) > keys / 4));
         numbers.sort_unstable();
         assert!(numbers.into_iter().eq(0..keys));
     }

@@ -47,10 +47,7 @@ pub(super) async fn compare(
     for minute in 1..=plan.paired_minutes {
         let interval = interval_in_turns(clusters, [rate; 2]).await?;
         let p99 = p99_ratio(&interval);
-        println!(
-            "{name}: minute {minute} of {} in turns: p99 {p99}",
-            plan.paired_minutes
-        );
+        println!("{name}: minute {minute} of {} in turns: p99 {p99}", plan.paired_minutes);
         for (all, more) in turns.iter_mut().zip(interval) {
             all.extend(more);
         }
@@ -75,10 +72,7 @@ pub(super) async fn compare(
 
 /// Gives each cluster its rate from one compaction to the next.
 async fn interval_in_turns(clusters: [&Members; 2], rates: [f64; 2]) -> anyhow::Result<Turns> {
-    let loads = rates.map(|rate| Load {
-        length: Length::Time(TURN),
-        ..paced(rate)
-    });
+    let loads = rates.map(|rate| Load { length: Length::Time(TURN), ..paced(rate) });
     let mut turns = Turns::default();
     for turn in 0..INTERVAL_TURNS {
         for (side, other) in [(0, 1), (1, 0)] {
@@ -96,32 +90,19 @@ fn print_turns(name: &str, turns: &Turns) {
     let figures: [Figure<Puts>; 4] = [
         ("p50, ms", |puts| puts.summary.quantile(0.5).as_secs_f64() * 1e3),
         ("p99, ms", |puts| p99_ms([puts])),
-        ("resident memory, MiB", |puts| {
-            puts.resident_bytes as f64 / 1_048_576.0
-        }),
+        ("resident memory, MiB", |puts| puts.resident_bytes as f64 / 1_048_576.0),
         ("files, MiB", |puts| puts.file_bytes as f64 / 1_048_576.0),
     ];
     for (what, figure) in figures {
-        print_pairs(
-            name,
-            what,
-            &turns.each_ref().map(|side| side.iter().map(figure).collect()),
-        );
+        print_pairs(name, what, &turns.each_ref().map(|side| side.iter().map(figure).collect()));
     }
     // Stops that are too rare for the middle turn are in this one.
-    let slices = turns
-        .each_ref()
-        .map(|side| side.chunks(SLICE_TURNS).map(p99_ms).collect());
+    let slices = turns.each_ref().map(|side| side.chunks(SLICE_TURNS).map(p99_ms).collect());
     print_pairs(name, "p99 of ten seconds, ms", &slices);
     // Not medians: a turn has only some dozens of the system's ticks.
     let [old, new] = turns.each_ref().map(|side| mean(side, |puts| puts.members_cpu));
-    println!(
-        "{name}: CPU of members for a put, us: {old:.1} and {new:.1}, {:.2}x",
-        old / new
-    );
-    let [old, new]: [u64; 2] = turns
-        .each_ref()
-        .map(|side| side.iter().map(|puts| puts.summary.errors).sum());
+    println!("{name}: CPU of members for a put, us: {old:.1} and {new:.1}, {:.2}x", old / new);
+    let [old, new]: [u64; 2] = turns.each_ref().map(|side| side.iter().map(|puts| puts.summary.errors).sum());
     println!("{name}: errors: {old} and {new}");
 }
 
@@ -133,9 +114,5 @@ fn print_pairs(name: &str, what: &str, [old, new]: &[Vec<f64>; 2]) {
 
 /// The old members' p99 over that of the new ones, turn by turn.
 fn p99_ratio([old, new]: &Turns) -> Ratio {
-    Ratio::of(
-        old.iter()
-            .zip(new)
-            .map(|(old, new)| p99_ms([old]) / p99_ms([new])),
-    )
+    Ratio::of(old.iter().zip(new).map(|(old, new)| p99_ms([old]) / p99_ms([new])))
 }

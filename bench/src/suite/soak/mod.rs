@@ -149,11 +149,7 @@ impl Members {
         let length = Length::Time(COMPACTION_INTERVAL.mul_f64(share));
         let series = Series::default();
         series.run(&channels, &Load { length, ..closed() }).await?;
-        Ok(Self {
-            cluster,
-            channels,
-            series,
-        })
+        Ok(Self { cluster, channels, series })
     }
 
     /// One slice of `load`, beside a compaction if one is due.
@@ -206,10 +202,7 @@ fn closed() -> Load {
 
 /// So many puts a second.
 fn paced(rate: f64) -> Load {
-    Load {
-        rate: Some(rate),
-        ..closed()
-    }
+    Load { rate: Some(rate), ..closed() }
 }
 
 /// Puts at `rate` for so long, and tells of each slice.
@@ -247,11 +240,8 @@ async fn soak(
             }
         };
         let machine = MachineTime::so_far()?;
-        let (puts, checkpoints, syncs) = tokio::join!(
-            members.put(&paced, is_due),
-            poll,
-            disk::syncs(directory, 1, SLICE, SYNC_PAUSE)
-        );
+        let (puts, checkpoints, syncs) =
+            tokio::join!(members.put(&paced, is_due), poll, disk::syncs(directory, 1, SLICE, SYNC_PAUSE));
         let slice = Slice {
             since,
             compacts: is_due,
@@ -329,28 +319,14 @@ fn print_drift(name: &str, slices: &[Slice]) {
     let figures: [Figure<[Slice]>; 8] = [
         // One stop of 0.3 s in a minute is its p99, and says nothing of the rest of it.
         ("p99 of ten seconds", |cycle| {
-            median(
-                cycle
-                    .iter()
-                    .map(|slice| slice.puts.summary.quantile(0.99).as_secs_f64()),
-            )
+            median(cycle.iter().map(|slice| slice.puts.summary.quantile(0.99).as_secs_f64()))
         }),
-        ("p99 of a minute", |cycle| {
-            p99_ms(cycle.iter().map(|slice| &slice.puts))
-        }),
-        ("p99 of a sync", |cycle| {
-            mean(cycle, |slice| slice.syncs.quantile(0.99).as_secs_f64())
-        }),
-        ("CPU of members for a put", |cycle| {
-            mean(cycle, |slice| slice.puts.members_cpu)
-        }),
-        ("CPU of the generator for a put", |cycle| {
-            mean(cycle, |slice| slice.puts.own_cpu)
-        }),
+        ("p99 of a minute", |cycle| p99_ms(cycle.iter().map(|slice| &slice.puts))),
+        ("p99 of a sync", |cycle| mean(cycle, |slice| slice.syncs.quantile(0.99).as_secs_f64())),
+        ("CPU of members for a put", |cycle| mean(cycle, |slice| slice.puts.members_cpu)),
+        ("CPU of the generator for a put", |cycle| mean(cycle, |slice| slice.puts.own_cpu)),
         ("stolen time", |cycle| mean(cycle, |slice| slice.percent_stolen)),
-        ("resident memory", |cycle| {
-            mean(cycle, |slice| slice.puts.resident_bytes as f64)
-        }),
+        ("resident memory", |cycle| mean(cycle, |slice| slice.puts.resident_bytes as f64)),
         ("files", |cycle| mean(cycle, |slice| slice.puts.file_bytes as f64)),
     ];
     let cycles: Vec<_> = slices.chunk_by(|_, next| !next.compacts).collect();
@@ -408,27 +384,15 @@ fn draw(all: &[(String, Vec<Slice>)], directory: &Path) -> anyhow::Result<()> {
     type Picture = (&'static str, &'static str, &'static str, Scale, fn(&Slice) -> f64);
     #[expect(clippy::cast_precision_loss, reason = "bytes of one machine")]
     let pictures: [Picture; 4] = [
-        (
-            "p99",
-            "p99 of each ten seconds",
-            "ms",
-            Scale::Logarithmic,
-            |slice| slice.puts.summary.quantile(0.99).as_secs_f64() * 1e3,
-        ),
-        (
-            "longest",
-            "longest put of each ten seconds",
-            "ms",
-            Scale::Logarithmic,
-            |slice| slice.puts.summary.quantile(1.0).as_secs_f64() * 1e3,
-        ),
-        (
-            "memory",
-            "memory of the largest member",
-            "resident, MiB",
-            Scale::Linear,
-            |slice| slice.puts.resident_bytes as f64 / 1_048_576.0,
-        ),
+        ("p99", "p99 of each ten seconds", "ms", Scale::Logarithmic, |slice| {
+            slice.puts.summary.quantile(0.99).as_secs_f64() * 1e3
+        }),
+        ("longest", "longest put of each ten seconds", "ms", Scale::Logarithmic, |slice| {
+            slice.puts.summary.quantile(1.0).as_secs_f64() * 1e3
+        }),
+        ("memory", "memory of the largest member", "resident, MiB", Scale::Linear, |slice| {
+            slice.puts.resident_bytes as f64 / 1_048_576.0
+        }),
         ("files", "files of all members", "MiB", Scale::Linear, |slice| {
             slice.puts.file_bytes as f64 / 1_048_576.0
         }),
@@ -437,33 +401,21 @@ fn draw(all: &[(String, Vec<Slice>)], directory: &Path) -> anyhow::Result<()> {
         let lines = all.iter().map(|(name, slices)| Line {
             ranges: Vec::new(),
             name: name.clone(),
-            points: slices
-                .iter()
-                .map(|slice| (slice.since.as_secs_f64() / 60.0, value(slice)))
-                .collect(),
+            points: slices.iter().map(|slice| (slice.since.as_secs_f64() / 60.0, value(slice))).collect(),
         });
         let plot = Plot {
             title: format!("Puts at a steady rate: {title}"),
-            x: Axis {
-                label: "minutes; grey: a compaction begins",
-                scale: Scale::Linear,
-            },
+            x: Axis { label: "minutes; grey: a compaction begins", scale: Scale::Linear },
             y: Axis { label, scale },
             lines: lines.collect(),
-            times: all
-                .iter()
-                .map(|(name, slices)| compactions(name, slices))
-                .collect(),
+            times: all.iter().map(|(name, slices)| compactions(name, slices)).collect(),
         };
         std::fs::write(directory.join(format!("soak-{file}.svg")), plot.to_string())?;
     }
     for (name, slices) in all {
         if let Some(slice) = slices.iter().rfind(|slice| !slice.checkpoints.is_empty()) {
             let plot = close_up(name, slice);
-            std::fs::write(
-                directory.join(format!("soak-checkpoints-{name}.svg")),
-                plot.to_string(),
-            )?;
+            std::fs::write(directory.join(format!("soak-checkpoints-{name}.svg")), plot.to_string())?;
         }
     }
     println!("\nthe plots are in {}", directory.display());
@@ -476,12 +428,7 @@ fn compactions(name: &str, slices: &[Slice]) -> Times {
     Times {
         name: name.to_owned(),
         spans: compacting
-            .map(|slice| {
-                (
-                    slice.since.as_secs_f64() / 60.0,
-                    (slice.since + SLICE).as_secs_f64() / 60.0,
-                )
-            })
+            .map(|slice| (slice.since.as_secs_f64() / 60.0, (slice.since + SLICE).as_secs_f64() / 60.0))
             .collect(),
     }
 }
@@ -500,24 +447,11 @@ fn close_up(name: &str, slice: &Slice) -> Plot {
     let members = slice.checkpoints.iter().enumerate();
     Plot {
         title: "Puts at a steady rate: what they wait for as a compaction begins".to_owned(),
-        x: Axis {
-            label: "seconds; grey: durable checkpoints",
-            scale: Scale::Linear,
-        },
-        y: Axis {
-            label: "longest put of each 0.1 s, ms",
-            scale: Scale::Logarithmic,
-        },
-        lines: vec![Line {
-            ranges: Vec::new(),
-            name: name.to_owned(),
-            points: longest.collect(),
-        }],
+        x: Axis { label: "seconds; grey: durable checkpoints", scale: Scale::Linear },
+        y: Axis { label: "longest put of each 0.1 s, ms", scale: Scale::Logarithmic },
+        lines: vec![Line { ranges: Vec::new(), name: name.to_owned(), points: longest.collect() }],
         times: members
-            .map(|(member, spans)| Times {
-                name: format!("member {}", member + 1),
-                spans: spans.clone(),
-            })
+            .map(|(member, spans)| Times { name: format!("member {}", member + 1), spans: spans.clone() })
             .collect(),
     }
 }

@@ -73,9 +73,8 @@ pub async fn compare(
             let ([_, p50, _], [least, p99, most], [_, p999, _]) =
                 (latency(0.5), latency(0.99), latency(0.999));
             let [_, answered, _] = spread(&results, |run| run.summary.rate());
-            let [_, cpu, _] = spread(&results, |run| {
-                run.cpu.as_micros() as f64 / run.summary.count().max(1) as f64
-            });
+            let [_, cpu, _] =
+                spread(&results, |run| run.cpu.as_micros() as f64 / run.summary.count().max(1) as f64);
             println!(
                 "| {name} | {rate} | {answered:.0} | {p50:.2} | {p99:.1} | {p999:.1} | {cpu:.0} | {} | {least:.1} to {most:.1} | {} |",
                 results.iter().map(|run| run.summary.errors).sum::<u64>(),
@@ -88,16 +87,9 @@ pub async fn compare(
                 break;
             }
         }
-        lines.push(Line {
-            name: name.to_owned(),
-            points,
-            ranges,
-        });
+        lines.push(Line { name: name.to_owned(), points, ranges });
     }
-    for (name, content) in [
-        ("latency.svg", plot(lines, runs).to_string()),
-        ("stalls.txt", stalls),
-    ] {
+    for (name, content) in [("latency.svg", plot(lines, runs).to_string()), ("stalls.txt", stalls)] {
         let file = directory.join(name);
         std::fs::write(&file, content)?;
         println!("\n{}", file.display());
@@ -140,14 +132,8 @@ fn spread(runs: &[Run], figure: impl Fn(&Run) -> f64) -> [f64; 3] {
 fn plot(lines: Vec<Line>, runs: usize) -> Plot {
     Plot {
         title: format!("Durable puts of 256 B, three members: median and range of {runs} runs"),
-        x: Axis {
-            label: "puts answered per second",
-            scale: Scale::Linear,
-        },
-        y: Axis {
-            label: "p99, ms",
-            scale: Scale::Logarithmic,
-        },
+        x: Axis { label: "puts answered per second", scale: Scale::Linear },
+        y: Axis { label: "p99, ms", scale: Scale::Logarithmic },
         lines,
         times: Vec::new(),
     }

@@ -37,10 +37,7 @@ pub(super) struct Recording {
 
 impl Recorder {
     /// Starts to sample `members`. Of another server than Kelson, it samples only the main threads.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "samples real processes, on a thread of its own"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "samples real processes, on a thread of its own")]
     pub(super) fn start(members: &[Process]) -> anyhow::Result<Self> {
         let (mut threads, mut files) = (Vec::new(), Vec::new());
         for (member, process) in members.iter().enumerate() {
@@ -52,11 +49,7 @@ impl Recorder {
                     _ => continue,
                 };
                 threads.push(format!("m{member} {role}"));
-                files.push(File::open(format!(
-                    "/proc/{}/task/{}/wchan",
-                    process.pid(),
-                    stat.pid
-                ))?);
+                files.push(File::open(format!("/proc/{}/task/{}/wchan", process.pid(), stat.pid))?);
             }
         }
         let ((stop, stopped), start) = (mpsc::channel(), Instant::now());
@@ -96,10 +89,7 @@ impl Recording {
         let stalls = parts.chunk_by(|(one, _), (next, _)| *one + PART == *next);
         let worst_parts = stalls.filter_map(|stall| stall.iter().max_by_key(|(_, longest)| *longest));
         let explain = |&(start, longest): &(Duration, Duration)| {
-            format!(
-                "{longest:.0?} after {start:.1?}: {}",
-                self.describe(&(start..start + PART + longest))
-            )
+            format!("{longest:.0?} after {start:.1?}: {}", self.describe(&(start..start + PART + longest)))
         };
         worst_parts.map(explain).collect()
     }
@@ -109,20 +99,14 @@ impl Recording {
         let gaps = self.samples.windows(2).map(|pair| pair[0].0..pair[1].0);
         let gaps = gaps.filter(|gap| gap.start < period.end && gap.end > period.start);
         let late = gaps.map(|gap| gap.end.saturating_sub(gap.start + PERIOD)).max();
-        let mut words = vec![format!(
-            "the probe was {} ms late",
-            late.unwrap_or_default().as_millis()
-        )];
+        let mut words = vec![format!("the probe was {} ms late", late.unwrap_or_default().as_millis())];
         for (index, thread) in self.threads.iter().enumerate() {
             let mut counts = BTreeMap::<&str, usize>::new();
             for (_, states) in self.samples.iter().filter(|(at, _)| period.contains(at)) {
                 *counts.entry(&states[index]).or_default() += 1;
             }
             if let Some((state, count)) = counts.iter().max_by_key(|(_, count)| **count) {
-                words.push(format!(
-                    "{thread} {state} {count}/{}",
-                    counts.values().sum::<usize>()
-                ));
+                words.push(format!("{thread} {state} {count}/{}", counts.values().sum::<usize>()));
             }
         }
         words.join(", ")

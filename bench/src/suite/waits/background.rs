@@ -50,11 +50,7 @@ pub(super) async fn start_writes(endpoint: &str) -> Background<Vec<Write>> {
             calls.spawn(async move {
                 let revision = put(&channel, key, values::random(BUSY_VALUE_BYTES)).await?;
                 let latency = due.elapsed();
-                anyhow::Ok(Write {
-                    due,
-                    latency,
-                    revision,
-                })
+                anyhow::Ok(Write { due, latency, revision })
             });
             due += PUT_INTERVAL;
             if let Some(report) = report_running.take_if(|_| index == LEADING_PUTS) {

@@ -37,15 +37,11 @@ pub(super) const SECRETS: Table = Table::new("/secrets/", 16_000, 1000, &[Random
 /// Many keys with 5 MB of short values.
 pub(super) const NAMES: Table = Table::new("/names/", 50_000, 100, &[Compressible, Random]);
 /// 12 compressible values of 1 MB.
-pub(super) const MANIFESTS: Table = Table {
-    puts_per_revision: 1,
-    ..Table::new("/manifests/", 12, 1_000_000, &[Compressible])
-};
+pub(super) const MANIFESTS: Table =
+    Table { puts_per_revision: 1, ..Table::new("/manifests/", 12, 1_000_000, &[Compressible]) };
 /// 12 random values of 1 MB.
-pub(super) const BLOBS: Table = Table {
-    puts_per_revision: 1,
-    ..Table::new("/blobs/", 12, 1_000_000, &[Random])
-};
+pub(super) const BLOBS: Table =
+    Table { puts_per_revision: 1, ..Table::new("/blobs/", 12, 1_000_000, &[Random]) };
 /// 24 MB of history, of which 4 MB are current.
 pub(super) const NODES: Table = Table {
     versions: 6,
@@ -66,21 +62,11 @@ pub(super) const LONG: [Table; 2] = [Table::shape(4000, &[Compressible]), Table:
 
 impl Table {
     const fn shape(value_bytes: usize, kinds: &'static [Values]) -> Self {
-        Self {
-            versions: 2,
-            ..Self::new("/shape/", 14_000, value_bytes, kinds)
-        }
+        Self { versions: 2, ..Self::new("/shape/", 14_000, value_bytes, kinds) }
     }
 
     const fn new(prefix: &'static str, keys: usize, value_bytes: usize, kinds: &'static [Values]) -> Self {
-        Self {
-            prefix,
-            keys,
-            versions: 1,
-            value_bytes,
-            kinds,
-            puts_per_revision: 100,
-        }
+        Self { prefix, keys, versions: 1, value_bytes, kinds, puts_per_revision: 100 }
     }
 
     /// Returns the key at `index`. Keys sort as their indexes do.
@@ -106,17 +92,10 @@ impl Dataset {
     pub(super) fn generate(tables: &[Table]) -> Self {
         let version = |table: &Table| {
             let kinds = table.kinds.iter().cycle().take(table.keys);
-            kinds
-                .map(|kind| kind.generate(table.value_bytes).into())
-                .collect()
+            kinds.map(|kind| kind.generate(table.value_bytes).into()).collect()
         };
         let versions = |table: &Table| (0..table.versions).map(|_| version(table)).collect();
-        Self(
-            tables
-                .iter()
-                .map(|table| (table.prefix, versions(table)))
-                .collect(),
-        )
+        Self(tables.iter().map(|table| (table.prefix, versions(table))).collect())
     }
 
     /// Returns the values of `table` in the order of its keys. The first `version` is 1, as in the API.
@@ -137,9 +116,7 @@ impl Dataset {
         let check = |encoded: &Bytes| {
             let kv = KeyValue::decode(encoded.clone())?;
             let key = str::from_utf8(&kv.key)?;
-            let index = key
-                .strip_prefix(table.prefix)
-                .context("a key of another prefix")?;
+            let index = key.strip_prefix(table.prefix).context("a key of another prefix")?;
             let expected = values.get(index.parse::<usize>()?);
             ensure!(expected == Some(&kv.value), "{key} has a wrong value");
             Ok(kv)
@@ -154,17 +131,10 @@ mod tests {
 
     #[test]
     fn only_the_loaded_keys_and_values_pass_the_check() {
-        let table = Table {
-            versions: 2,
-            ..CONFIG
-        };
+        let table = Table { versions: 2, ..CONFIG };
         let data = Dataset::generate(&[table]);
         let kv = |key: Bytes, version: usize| {
-            let kv = KeyValue {
-                key,
-                value: data.values(table, version)[7].clone(),
-                ..KeyValue::default()
-            };
+            let kv = KeyValue { key, value: data.values(table, version)[7].clone(), ..KeyValue::default() };
             [Bytes::from(kv.encode_to_vec())]
         };
         assert!(data.check(table, 2, &kv(table.key(7), 2), 1).is_ok());

@@ -61,9 +61,7 @@ pub(super) async fn measure(
 ) -> anyhow::Result<Measured> {
     let volumes = target.cluster.count_volume_io()?;
     let measured = tokio::time::timeout(TIMEOUT, under_condition(target, scenario, condition, haproxy));
-    let runs = measured
-        .await
-        .with_context(|| format!("no result within {TIMEOUT:?}"))??;
+    let runs = measured.await.with_context(|| format!("no result within {TIMEOUT:?}"))??;
     let median_of = |step| {
         let mut times: Vec<Duration> = runs.iter().map(|times| times[step]).collect();
         times.sort_unstable();
@@ -82,10 +80,7 @@ async fn under_condition(
     condition: Condition,
     haproxy: &Path,
 ) -> anyhow::Result<Vec<Vec<Duration>>> {
-    let leader = target
-        .cluster
-        .endpoints()
-        .swap_remove(target.cluster.leader().await?);
+    let leader = target.cluster.endpoints().swap_remove(target.cluster.leader().await?);
     match condition {
         Condition::Idle => repeat(target, scenario, &leader).await,
         Condition::Writes => {

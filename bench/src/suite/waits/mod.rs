@@ -75,10 +75,7 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<()> {
         directory: plan.directory.clone(),
         targets: Vec::new(),
     };
-    println!(
-        "Kelson: {}\netcd: {}\n",
-        runner.programs[0].server, runner.programs[1].server
-    );
+    println!("Kelson: {}\netcd: {}\n", runner.programs[0].server, runner.programs[1].server);
     let (start, mut report) = (Instant::now(), Report::begin(plan.volume));
     for case in &cases {
         runner.run(case, &mut report).await?;
@@ -88,11 +85,7 @@ pub(crate) async fn run(plan: &Plan) -> anyhow::Result<()> {
 
 fn kelson_programs(plan: &Plan) -> anyhow::Result<Programs> {
     let server = plan.kelson.clone().map_or_else(binary::sibling_server, Ok)?;
-    Ok(Programs {
-        online_tool: PathBuf::from(&server),
-        offline_tool: PathBuf::from(&server),
-        server,
-    })
+    Ok(Programs { online_tool: PathBuf::from(&server), offline_tool: PathBuf::from(&server), server })
 }
 
 /// Finds etcd, and its tools in the same directory or else on `PATH`.
@@ -106,11 +99,7 @@ fn etcd_programs(plan: &Plan) -> anyhow::Result<Programs> {
         let found = sibling.map_or_else(|| binary::on_path(name), Ok);
         found.with_context(|| format!("no {name} in the directory of {server}"))
     };
-    Ok(Programs {
-        online_tool: tool("etcdctl")?,
-        offline_tool: tool("etcdutl")?,
-        server,
-    })
+    Ok(Programs { online_tool: tool("etcdctl")?, offline_tool: tool("etcdutl")?, server })
 }
 
 /// One try of a case: the times or the error of Kelson, and then of etcd.
@@ -118,9 +107,7 @@ struct Try([anyhow::Result<Measured>; 2]);
 
 impl Try {
     fn each(&self, step: usize) -> [Option<Duration>; 2] {
-        self.0
-            .each_ref()
-            .map(|measured| Some(measured.as_ref().ok()?.times[step]))
+        self.0.each_ref().map(|measured| Some(measured.as_ref().ok()?.times[step]))
     }
 
     fn volumes(&self) -> [Option<DiskIo>; 2] {
@@ -129,10 +116,7 @@ impl Try {
 
     fn times(&self, step: usize) -> Option<Times> {
         let [kelson, etcd] = self.each(step);
-        Some(Times {
-            kelson: kelson?,
-            etcd: etcd?,
-        })
+        Some(Times { kelson: kelson?, etcd: etcd? })
     }
 
     fn error(&self) -> Option<String> {
@@ -170,22 +154,15 @@ impl Runner {
                 continue;
             }
             let first = first.times(*step).expect("a try with an error is the last one");
-            let (verdict, times) = verdict::decide(
-                first,
-                second.as_ref().and_then(|second| second.times(*step)),
-                factor_max,
-            );
+            let (verdict, times) =
+                verdict::decide(first, second.as_ref().and_then(|second| second.times(*step)), factor_max);
             report.add(label, verdict, times, last.volumes());
         }
         Ok(())
     }
 
     async fn try_once(&mut self, case: &Case<'_>) -> anyhow::Result<Try> {
-        if self
-            .targets
-            .first()
-            .is_none_or(|target| target.fixture != case.fixture)
-        {
+        if self.targets.first().is_none_or(|target| target.fixture != case.fixture) {
             self.load(case.fixture).await?;
         }
         let result = Try([self.measure(0, case).await, self.measure(1, case).await]);
@@ -197,13 +174,7 @@ impl Runner {
 
     async fn measure(&mut self, server: usize, case: &Case<'_>) -> anyhow::Result<Measured> {
         measure::settle(&self.targets).await;
-        measure::measure(
-            &mut self.targets[server],
-            case.scenario,
-            case.condition,
-            &self.haproxy,
-        )
-        .await
+        measure::measure(&mut self.targets[server], case.scenario, case.condition, &self.haproxy).await
     }
 
     /// Replaces both clusters with new ones that have `fixture`.
@@ -213,8 +184,7 @@ impl Runner {
         for programs in &self.programs {
             let target =
                 Target::start(programs, fixture, Rc::clone(&data), self.volume, &self.directory).await;
-            self.targets
-                .push(target.with_context(|| format!("cannot load {}", programs.server))?);
+            self.targets.push(target.with_context(|| format!("cannot load {}", programs.server))?);
         }
         for target in &self.targets {
             target.cluster.wait_until_idle().await?;

@@ -37,10 +37,7 @@ impl Proxy {
             }
             tokio::time::sleep(POLL_PERIOD).await;
         }
-        Ok(Self {
-            endpoint,
-            _process: process,
-        })
+        Ok(Self { endpoint, _process: process })
     }
 }
 

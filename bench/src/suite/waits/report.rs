@@ -26,11 +26,7 @@ impl Report {
             (titles, alignments) = (" Kelson's volumes | etcd's volumes |", "---|---|");
         }
         println!("| row | Kelson | etcd | ratio | verdict |{titles}\n|---|--:|--:|--:|---|{alignments}");
-        Self {
-            rows: 0,
-            no_slower: 0,
-            failures: Vec::new(),
-        }
+        Self { rows: 0, no_slower: 0, failures: Vec::new() }
     }
 
     /// Prints a row that both servers have completed.

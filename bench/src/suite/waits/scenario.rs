@@ -27,12 +27,8 @@ pub(super) const DIRECT: &[Condition] = &[Condition::Idle, Condition::Writes];
 /// Every condition but the slow link, for transfers that the link would only make long.
 pub(super) const LOCAL: &[Condition] = &[Condition::Idle, Condition::Writes, Condition::Proxy];
 /// Every condition.
-pub(super) const ALL: &[Condition] = &[
-    Condition::Idle,
-    Condition::Writes,
-    Condition::Proxy,
-    Condition::SlowLink,
-];
+pub(super) const ALL: &[Condition] =
+    &[Condition::Idle, Condition::Writes, Condition::Proxy, Condition::SlowLink];
 
 impl Condition {
     /// Returns the words that end the label of a row.

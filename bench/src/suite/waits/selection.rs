@@ -40,20 +40,14 @@ pub(super) fn select<'a>(groups: &'a [Group], patterns: &[String]) -> anyhow::Re
     cases.retain(|case| !case.rows.is_empty());
     for pattern in patterns {
         let matches = labels(&cases).any(|label| label.contains(pattern));
-        ensure!(
-            matches,
-            "no row contains {pattern:?}; `--list true` prints the rows"
-        );
+        ensure!(matches, "no row contains {pattern:?}; `--list true` prints the rows");
     }
     Ok(cases)
 }
 
 /// Returns the labels of the selected rows, in the order of the run.
 pub(super) fn labels<'a>(cases: &'a [Case<'_>]) -> impl Iterator<Item = &'a str> {
-    cases
-        .iter()
-        .flat_map(|case| &case.rows)
-        .map(|(_, label)| label.as_str())
+    cases.iter().flat_map(|case| &case.rows).map(|(_, label)| label.as_str())
 }
 
 #[cfg(test)]
@@ -78,10 +72,7 @@ mod tests {
         let groups = groups();
         let cases = select(&groups, &["AuthEnable".into(), "Status (100 ms".into()]).unwrap();
         let selected: Vec<&str> = labels(&cases).collect();
-        assert_eq!(
-            selected,
-            ["maintenance: Status (100 ms link)", "auth: AuthEnable"]
-        );
+        assert_eq!(selected, ["maintenance: Status (100 ms link)", "auth: AuthEnable"]);
         assert_eq!(cases[1].scenario.names[cases[1].rows[0].0], "AuthEnable");
     }
 

@@ -54,10 +54,7 @@ async fn forward(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unp
         let mut buffer = vec![0; READ_BYTES_MAX];
         loop {
             let length = from.read(&mut buffer).await?;
-            let delayed = (
-                Instant::now() + ONE_WAY_DELAY,
-                Bytes::copy_from_slice(&buffer[..length]),
-            );
+            let delayed = (Instant::now() + ONE_WAY_DELAY, Bytes::copy_from_slice(&buffer[..length]));
             if length == 0 || sender.send(delayed).await.is_err() {
                 return Ok(());
             }

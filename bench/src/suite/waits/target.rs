@@ -84,10 +84,7 @@ impl Target {
         volume: Option<VolumeSpec>,
         directory: &Path,
     ) -> anyhow::Result<Self> {
-        let setup = Setup {
-            volume,
-            ..Setup::of(fixture.members())
-        };
+        let setup = Setup { volume, ..Setup::of(fixture.members()) };
         let cluster = Cluster::start_with(&programs.server, setup, directory).await?;
         let endpoint = cluster.endpoints().swap_remove(cluster.leader().await?);
         let channel = connect(&endpoint).await?;
@@ -127,9 +124,8 @@ async fn load(channel: &Channel, data: &Dataset, table: Table) -> anyhow::Result
     let mut revisions = vec![rpc::revision(channel).await?];
     for version in 1..=table.versions {
         let values = data.values(table, version).iter().enumerate();
-        let puts: Vec<PutRequest> = values
-            .map(|(index, value)| put_request(table.key(index), value.clone()))
-            .collect();
+        let puts: Vec<PutRequest> =
+            values.map(|(index, value)| put_request(table.key(index), value.clone())).collect();
         revisions.push(put_all(channel, &puts, table.puts_per_revision).await?);
     }
     Ok(revisions)

@@ -60,10 +60,7 @@ mod tests {
     use super::*;
 
     fn millis((kelson, etcd): (u64, u64)) -> Times {
-        Times {
-            kelson: Duration::from_millis(kelson),
-            etcd: Duration::from_millis(etcd),
-        }
+        Times { kelson: Duration::from_millis(kelson), etcd: Duration::from_millis(etcd) }
     }
 
     #[test]

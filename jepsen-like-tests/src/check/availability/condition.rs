@@ -59,11 +59,7 @@ impl Condition {
 
     /// Whether a quorum of `voters` has healthy disks and links to each other.
     pub(super) fn has_connected_quorum(&self, voters: &Members) -> bool {
-        let healthy: Vec<u32> = voters
-            .iter()
-            .copied()
-            .filter(|member| self.is_healthy(*member))
-            .collect();
+        let healthy: Vec<u32> = voters.iter().copied().filter(|member| self.is_healthy(*member)).collect();
         self.has_clique(&healthy, voters.len() / 2 + 1)
     }
 
@@ -89,15 +85,8 @@ impl Condition {
     pub(super) fn served_by_each_leader(&self, voters: &Members, replicas: &Members) -> Vec<Members> {
         let leaders = voters.iter().filter(|leader| self.is_healthy(**leader));
         let linked = |leader: &u32| -> Members {
-            voters
-                .union(replicas)
-                .copied()
-                .filter(|other| self.are_linked(*leader, *other))
-                .collect()
+            voters.union(replicas).copied().filter(|other| self.are_linked(*leader, *other)).collect()
         };
-        leaders
-            .map(linked)
-            .filter(|linked| linked.intersection(voters).count() > voters.len() / 2)
-            .collect()
+        leaders.map(linked).filter(|linked| linked.intersection(voters).count() > voters.len() / 2).collect()
     }
 }

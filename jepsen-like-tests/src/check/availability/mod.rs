@@ -91,10 +91,7 @@ impl Run {
     /// Returns what the period from `from` to `until` requires, if anything. Only the conditions that
     /// `counts` accepts are considered.
     fn obligation(&self, from: u64, until: u64, counts: impl Fn(&Condition) -> bool) -> Option<Obligation> {
-        let first = self
-            .conditions
-            .partition_point(|(start, _)| *start <= from)
-            .checked_sub(1)?;
+        let first = self.conditions.partition_point(|(start, _)| *start <= from).checked_sub(1)?;
         let during = || {
             let conditions = self.conditions[first..].iter();
             conditions
@@ -121,10 +118,7 @@ impl Run {
 /// fault in which service was required; one period starts each second.
 pub fn check(operations: &[Operation], run: &Run) -> (Verdict, u64) {
     let mut served: BTreeMap<(u32, Service), Vec<&Operation>> = BTreeMap::new();
-    for operation in operations
-        .iter()
-        .filter(|operation| operation.response().is_some())
-    {
+    for operation in operations.iter().filter(|operation| operation.response().is_some()) {
         let service = match &operation.request {
             Request::Put(_) => Service::Write,
             Request::Range(range) if !range.serializable => Service::LinearizableRead,
@@ -150,9 +144,8 @@ pub fn check(operations: &[Operation], run: &Run) -> (Verdict, u64) {
             let obligation = run
                 .obligation(from, from + bound, |_| true)
                 .filter(|obligation| fsync == 0 || !obligation.faults.slow_disks.is_empty());
-            let outage = obligation
-                .as_ref()
-                .and_then(|obligation| outage(&served, obligation, from, from + bound));
+            let outage =
+                obligation.as_ref().and_then(|obligation| outage(&served, obligation, from, from + bound));
             if obligation.is_some_and(|obligation| obligation.faults != Condition::default()) {
                 checked.insert(from);
             }
@@ -180,9 +173,7 @@ fn outage(
     };
     let missing = |members: &Members| -> Vec<(u32, Service)> {
         let services = [Service::Write, Service::LinearizableRead, Service::Renewal];
-        let needed = members
-            .iter()
-            .flat_map(|member| services.map(|service| (*member, service)));
+        let needed = members.iter().flat_map(|member| services.map(|service| (*member, service)));
         needed.filter(|need| !is_met(need)).collect()
     };
     let missing = obligation.choices.iter().map(missing).min_by_key(Vec::len)?;
@@ -221,9 +212,7 @@ fn lost_leases(operations: &[Operation], run: &Run) -> BTreeMap<i64, String> {
         let (renewed, gone) = (calls.first()?, calls.last()?);
         // etcd's client renews after a third of the TTL.
         let interval = ttl(renewed)? / 3;
-        let is_on_time = calls
-            .windows(2)
-            .all(|pair| pair[1].call - pair[0].call <= interval);
+        let is_on_time = calls.windows(2).all(|pair| pair[1].call - pair[0].call <= interval);
         let has_quorum = |condition: &Condition| !condition.has_lost_quorum(&run.voters);
         let obligation = run.obligation(renewed.call, gone.ret, has_quorum)?;
         let had_to_serve = obligation.choices.iter().all(|members| members.contains(&member));

@@ -18,47 +18,32 @@ fn run(voters: u32, fault: Condition) -> Run {
 }
 
 fn bad_disks(members: &[u32]) -> Condition {
-    Condition {
-        bad_disks: members.iter().copied().collect(),
-        ..Condition::default()
-    }
+    Condition { bad_disks: members.iter().copied().collect(), ..Condition::default() }
 }
 
 fn slow_disks(members: &[u32], fsync: u64) -> Condition {
-    Condition {
-        slow_disks: members.iter().map(|member| (*member, fsync)).collect(),
-        ..Condition::default()
-    }
+    Condition { slow_disks: members.iter().map(|member| (*member, fsync)).collect(), ..Condition::default() }
 }
 
 /// Cuts both directions of each link.
 fn cut(links: &[(u32, u32)]) -> Condition {
     Condition {
-        cut: links
-            .iter()
-            .flat_map(|&(one, other)| [(one, other), (other, one)])
-            .collect(),
+        cut: links.iter().flat_map(|&(one, other)| [(one, other), (other, one)]).collect(),
         ..Condition::default()
     }
 }
 
 fn renewed(id: i64, ttl: i64) -> Outcome {
     let header = header(1);
-    Outcome::Ok(Response::LeaseKeepAlive(LeaseKeepAliveResponse {
-        header,
-        id,
-        ttl,
-    }))
+    Outcome::Ok(Response::LeaseKeepAlive(LeaseKeepAliveResponse { header, id, ttl }))
 }
 
 /// One call of each service per second and member. `fails` gets the member, the service and the second.
 fn probes(run: &Run, fails: impl Fn(u32, Service, u64) -> bool) -> Vec<Operation> {
     let mut operations = Vec::new();
     for second in 0..60 {
-        for (member, service) in run
-            .voters
-            .union(&run.replicas)
-            .flat_map(|member| SERVICES.map(|service| (*member, service)))
+        for (member, service) in
+            run.voters.union(&run.replicas).flat_map(|member| SERVICES.map(|service| (*member, service)))
         {
             let (request, outcome) = match service {
                 Service::Write => (put("k", "v"), Outcome::Ok(Response::Put(PutResponse::default()))),
@@ -96,9 +81,8 @@ fn passes_without(run: &Run, members: &[u32]) -> bool {
 #[test]
 fn each_service_must_resume_within_the_bound_on_each_member_of_the_quorum() {
     let run = run(3, bad_disks(&[1]));
-    for (failing, until, passes) in SERVICES
-        .into_iter()
-        .flat_map(|service| [(service, 19, true), (service, 20, false)])
+    for (failing, until, passes) in
+        SERVICES.into_iter().flat_map(|service| [(service, 19, true), (service, 20, false)])
     {
         let fails =
             |member, service, second| member == 3 && service == failing && (10..until).contains(&second);
@@ -111,11 +95,7 @@ fn each_service_must_resume_within_the_bound_on_each_member_of_the_quorum() {
 #[test]
 fn an_outage_late_in_the_fault_counts() {
     let run = run(3, bad_disks(&[1]));
-    assert!(
-        check(&probes(&run, |_, _, second| second >= 45), &run)
-            .0
-            .is_fail()
-    );
+    assert!(check(&probes(&run, |_, _, second| second >= 45), &run).0.is_fail());
 }
 
 #[test]
@@ -142,18 +122,9 @@ fn only_the_connected_quorum_must_serve() {
     for fault in [
         bad_disks(&[1]),
         cut(&[(1, 2), (1, 3)]),
-        Condition {
-            down: [1].into(),
-            ..none()
-        },
-        Condition {
-            cut: links(),
-            ..none()
-        },
-        Condition {
-            undialable: links(),
-            ..none()
-        },
+        Condition { down: [1].into(), ..none() },
+        Condition { cut: links(), ..none() },
+        Condition { undialable: links(), ..none() },
     ] {
         let run = run(3, fault);
         assert!(passes_without(&run, &[1]), "{run:?}");
@@ -198,8 +169,7 @@ fn a_slow_disk_extends_the_bound_for_no_quorum_of_fast_ones() {
 #[test]
 fn the_bound_starts_again_when_the_quorum_returns() {
     let mut run = run(3, bad_disks(&[1]));
-    run.conditions
-        .extend([(15 * SECOND, bad_disks(&[1, 2])), (16 * SECOND, bad_disks(&[1]))]);
+    run.conditions.extend([(15 * SECOND, bad_disks(&[1, 2])), (16 * SECOND, bad_disks(&[1]))]);
     for (until, passes) in [(25, true), (26, false)] {
         let operations = probes(&run, |_, _, second| (10..until).contains(&second));
         assert_eq!(check(&operations, &run).0.is_pass(), passes);
@@ -219,10 +189,7 @@ fn one_possible_leader_must_serve_all_that_are_linked_to_it() {
 
 #[test]
 fn a_busy_member_must_still_serve_renewals() {
-    let busy = Condition {
-        busy: [1].into(),
-        ..Condition::default()
-    };
+    let busy = Condition { busy: [1].into(), ..Condition::default() };
     let run = run(3, busy);
     let fails = |member, service, second| member == 1 && service != Service::Renewal && second >= 10;
     assert!(check(&probes(&run, fails), &run).0.is_pass());
@@ -246,16 +213,8 @@ fn lose_lease(run: &Run, member: u32) -> Vec<Operation> {
 fn a_lease_renewed_on_time_through_the_quorum_must_survive() {
     let run = run(3, bad_disks(&[1]));
     let lost = lose_lease(&run, 2);
-    assert!(
-        check(&lost, &run)
-            .0
-            .to_string()
-            .contains("lease 2 was renewed on time")
-    );
-    assert!(
-        check(&lose_lease(&run, 1), &run).0.is_pass(),
-        "its member is not in the quorum"
-    );
+    assert!(check(&lost, &run).0.to_string().contains("lease 2 was renewed on time"));
+    assert!(check(&lose_lease(&run, 1), &run).0.is_pass(), "its member is not in the quorum");
 
     let mut unrenewed = lost.clone();
     unrenewed.retain(|operation| !operation.is_unknown());
@@ -266,18 +225,13 @@ fn a_lease_renewed_on_time_through_the_quorum_must_survive() {
     assert!(check(&revoked, &run).0.is_pass(), "a client revoked it");
 
     let mut interrupted = run;
-    interrupted
-        .conditions
-        .extend([(21 * SECOND, bad_disks(&[1, 3])), (26 * SECOND, bad_disks(&[1]))]);
+    interrupted.conditions.extend([(21 * SECOND, bad_disks(&[1, 3])), (26 * SECOND, bad_disks(&[1]))]);
     assert!(check(&lost, &interrupted).0.is_pass(), "the quorum's disks hung");
 }
 
 #[test]
 fn a_lease_must_survive_while_no_one_has_a_quorum() {
-    let down = Condition {
-        down: [1, 3].into(),
-        ..Condition::default()
-    };
+    let down = Condition { down: [1, 3].into(), ..Condition::default() };
     for (fault, passes) in [
         (down, false),
         (cut(&[(1, 2), (1, 3), (2, 3)]), false),
@@ -285,23 +239,16 @@ fn a_lease_must_survive_while_no_one_has_a_quorum() {
         (cut(&[(1, 2), (2, 3)]), true),
     ] {
         let mut run = run(3, Condition::default());
-        run.conditions
-            .extend([(20 * SECOND, fault), (27 * SECOND, Condition::default())]);
+        run.conditions.extend([(20 * SECOND, fault), (27 * SECOND, Condition::default())]);
         assert_eq!(check(&lose_lease(&run, 2), &run).0.is_pass(), passes, "{run:?}");
     }
 }
 
 #[test]
 fn a_linked_replica_must_serve_and_no_replica_counts_towards_the_quorum() {
-    let with_replicas = |fault| Run {
-        replicas: [4, 5].into(),
-        ..run(3, fault)
-    };
+    let with_replicas = |fault| Run { replicas: [4, 5].into(), ..run(3, fault) };
     assert!(!passes_without(&with_replicas(bad_disks(&[1])), &[4]));
-    assert!(passes_without(
-        &with_replicas(cut(&[(1, 4), (2, 4), (3, 4)])),
-        &[4]
-    ));
+    assert!(passes_without(&with_replicas(cut(&[(1, 4), (2, 4), (3, 4)])), &[4]));
     assert!(passes_without(&with_replicas(bad_disks(&[1, 4, 5])), &[1, 4, 5]));
     assert!(!passes_without(&with_replicas(bad_disks(&[1, 4, 5])), &[2]));
     assert!(!passes_without(&with_replicas(cut(&[(1, 2), (1, 3)])), &[2, 3]));

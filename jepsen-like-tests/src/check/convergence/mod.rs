@@ -17,38 +17,23 @@ use crate::history::{MemberSummary, WalEntry};
 pub fn check(evidence: &Evidence<'_>) -> Verdict {
     let members = evidence.members;
     if members.len() < 2 {
-        return Verdict::Invalid(format!(
-            "{} members told their state, nothing to compare",
-            members.len()
-        ));
+        return Verdict::Invalid(format!("{} members told their state, nothing to compare", members.len()));
     }
     let mut findings = Vec::new();
     compare(members, "cluster id", &mut findings, |member| {
         (member.cluster_id != 0).then_some(member.cluster_id)
     });
     compare(members, "revision", &mut findings, |member| member.revision);
-    compare(members, "compact revision", &mut findings, |member| {
-        member.compact_revision
-    });
-    compare(members, "revision of the hash", &mut findings, |member| {
-        member.hash_revision
-    });
+    compare(members, "compact revision", &mut findings, |member| member.compact_revision);
+    compare(members, "revision of the hash", &mut findings, |member| member.hash_revision);
     compare(members, "hash", &mut findings, |member| member.hash);
-    compare(members, "leases", &mut findings, |member| {
-        sorted(member.leases.as_ref()?, |lease| lease.id)
-    });
-    compare(members, "members", &mut findings, |member| {
-        sorted(member.members.as_ref()?, |member| member.id)
-    });
+    compare(members, "leases", &mut findings, |member| sorted(member.leases.as_ref()?, |lease| lease.id));
+    compare(members, "members", &mut findings, |member| sorted(member.members.as_ref()?, |member| member.id));
     compare(members, "alarms", &mut findings, |member| {
-        sorted(member.alarms.as_ref()?, |alarm| {
-            (alarm.member_id, alarm.alarm.clone())
-        })
+        sorted(member.alarms.as_ref()?, |alarm| (alarm.member_id, alarm.alarm.clone()))
     });
     compare(members, "auth", &mut findings, |member| member.auth_enabled);
-    compare(members, "auth revision", &mut findings, |member| {
-        member.auth_revision
-    });
+    compare(members, "auth revision", &mut findings, |member| member.auth_revision);
     findings.extend(flags(members));
     findings.extend(logs(members));
     Verdict::from_findings(&findings)
@@ -67,9 +52,7 @@ fn compare<T: PartialEq + Debug>(
     findings: &mut Vec<String>,
     field: impl Fn(&MemberSummary) -> Option<T>,
 ) {
-    let mut shown = members
-        .iter()
-        .filter_map(|member| Some((member.member, field(member)?)));
+    let mut shown = members.iter().filter_map(|member| Some((member.member, field(member)?)));
     let Some((first, expected)) = shown.next() else {
         return;
     };
@@ -89,15 +72,10 @@ fn flags(members: &[MemberSummary]) -> Vec<String> {
         if members[..place].iter().any(|other| other.id == member.id) {
             findings.push(format!("member id {:x} is there twice", member.id));
         }
-        let listed = member
-            .members
-            .as_ref()
-            .is_none_or(|list| list.iter().any(|info| info.id == member.id));
+        let listed = member.members.as_ref().is_none_or(|list| list.iter().any(|info| info.id == member.id));
         if !listed {
-            findings.push(format!(
-                "member {} does not find itself ({:x}) in its list",
-                member.member, member.id
-            ));
+            findings
+                .push(format!("member {} does not find itself ({:x}) in its list", member.member, member.id));
         }
     }
     findings
@@ -120,12 +98,8 @@ fn logs(members: &[MemberSummary]) -> Vec<String> {
         }
         for entry in wal {
             let (first, expected) = *known.entry(entry.index).or_insert((member.member, entry));
-            let same = (
-                expected.term,
-                &expected.kind,
-                &expected.payload,
-                &expected.request,
-            ) == (entry.term, &entry.kind, &entry.payload, &entry.request);
+            let same = (expected.term, &expected.kind, &expected.payload, &expected.request)
+                == (entry.term, &entry.kind, &entry.payload, &entry.request);
             if !same {
                 findings.push(format!(
                     "log entry {} differs: member {first} has {} of term {}, member {} has {} of term {}",

@@ -52,10 +52,7 @@ pub struct Tally {
 impl Tally {
     /// Counts what the history of one run shows.
     pub fn of(evidence: &Evidence<'_>, timeline: Option<&Timeline>) -> Self {
-        let mut tally = Self {
-            operations: evidence.operations.len() as u64,
-            ..Self::default()
-        };
+        let mut tally = Self { operations: evidence.operations.len() as u64, ..Self::default() };
         let mut terms = BTreeSet::new();
         for operation in &evidence.operations {
             tally.unknown += u64::from(operation.is_unknown());
@@ -85,10 +82,7 @@ impl Tally {
         }
         tally.elections = terms.len().saturating_sub(1) as u64;
         if let Some(timeline) = timeline {
-            let expired = timeline
-                .changes
-                .iter()
-                .filter(|change| matches!(change.maker, Maker::Expiry(_)));
+            let expired = timeline.changes.iter().filter(|change| matches!(change.maker, Maker::Expiry(_)));
             tally.lease_expiries = expired.count() as u64;
             let watches = watch::tally(evidence, timeline);
             tally.watch_resumptions = watches.resumptions;
@@ -109,10 +103,7 @@ impl Tally {
         self.lease_expiries += other.lease_expiries;
         self.membership_changes += other.membership_changes;
         self.torn_tails += other.torn_tails;
-        for (ours, theirs) in [
-            (&mut self.faults, &other.faults),
-            (&mut self.reached, &other.reached),
-        ] {
+        for (ours, theirs) in [(&mut self.faults, &other.faults), (&mut self.reached, &other.reached)] {
             for (name, count) in theirs {
                 *ours.entry(name.clone()).or_default() += count;
             }
@@ -170,21 +161,12 @@ impl Demand {
             torn_tails: 5,
             ..Tally::default()
         };
-        Self {
-            fault_kinds: owned(fault_kinds),
-            each_fault: 3,
-            marks: owned(marks),
-            marks_percent: 80,
-            least,
-        }
+        Self { fault_kinds: owned(fault_kinds), each_fault: 3, marks: owned(marks), marks_percent: 80, least }
     }
 
     /// Returns [`Demand::full`] with every coverage point in `marks` required.
     pub fn long(fault_kinds: &[&str], marks: &[&str]) -> Self {
-        Self {
-            marks_percent: 100,
-            ..Self::full(fault_kinds, marks)
-        }
+        Self { marks_percent: 100, ..Self::full(fault_kinds, marks) }
     }
 
     /// Returns the minimum coverage of a short campaign: 25% of [`Demand::full`], but at least one of each.
@@ -229,28 +211,12 @@ pub fn check(tally: &Tally, demand: &Demand) -> Verdict {
     let wanted = &demand.least;
     least("operations", tally.operations, wanted.operations);
     least("elections", tally.elections, wanted.elections);
-    least(
-        "snapshot installs",
-        tally.snapshot_installs,
-        wanted.snapshot_installs,
-    );
+    least("snapshot installs", tally.snapshot_installs, wanted.snapshot_installs);
     least("compactions", tally.compactions, wanted.compactions);
-    least(
-        "watch resumptions",
-        tally.watch_resumptions,
-        wanted.watch_resumptions,
-    );
-    least(
-        "watches ended by compaction",
-        tally.compaction_cancels,
-        wanted.compaction_cancels,
-    );
+    least("watch resumptions", tally.watch_resumptions, wanted.watch_resumptions);
+    least("watches ended by compaction", tally.compaction_cancels, wanted.compaction_cancels);
     least("lease expiries", tally.lease_expiries, wanted.lease_expiries);
-    least(
-        "membership changes",
-        tally.membership_changes,
-        wanted.membership_changes,
-    );
+    least("membership changes", tally.membership_changes, wanted.membership_changes);
     least("torn tails cut", tally.torn_tails, wanted.torn_tails);
     let hit = |mark: &&String| tally.reached.get(*mark).is_some_and(|count| *count > 0);
     let missed: Vec<&String> = demand.marks.iter().filter(|mark| !hit(mark)).collect();
@@ -265,10 +231,7 @@ pub fn check(tally: &Tally, demand: &Demand) -> Verdict {
     if !demand.fault_kinds.is_empty() && tally.operations > 0 {
         let share = tally.unknown * 10_000 / tally.operations;
         if !(LEAST_UNKNOWN..=MOST_UNKNOWN).contains(&share) {
-            findings.push(format!(
-                "unknown calls: {} of {}",
-                tally.unknown, tally.operations
-            ));
+            findings.push(format!("unknown calls: {} of {}", tally.unknown, tally.operations));
         }
     }
     Verdict::from_findings(&findings)

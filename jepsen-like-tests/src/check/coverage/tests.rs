@@ -20,10 +20,7 @@ fn enough() -> Tally {
 fn a_campaign_that_tried_everything_passes() {
     assert_eq!(check(&enough(), &Demand::full(KINDS, MARKS)), Verdict::Pass);
     assert_eq!(check(&enough(), &Demand::gate(KINDS, MARKS)), Verdict::Pass);
-    assert!(
-        check(&enough(), &Demand::long(KINDS, MARKS)).is_fail(),
-        "one mark is missing"
-    );
+    assert!(check(&enough(), &Demand::long(KINDS, MARKS)).is_fail(), "one mark is missing");
 }
 
 #[test]
@@ -62,15 +59,7 @@ fn a_campaign_that_tried_too_little_of_anything_fails() {
 fn runs_add_up() {
     let mut sum = enough();
     sum.add(&enough());
-    assert_eq!(
-        (
-            sum.operations,
-            sum.faults["kill"],
-            sum.reached["a"],
-            sum.torn_tails
-        ),
-        (20_000, 6, 2, 10)
-    );
+    assert_eq!((sum.operations, sum.faults["kill"], sum.reached["a"], sum.torn_tails), (20_000, 6, 2, 10));
 }
 
 #[test]
@@ -82,60 +71,21 @@ fn a_history_is_counted() {
     script.ok(5_000, 5_001, Request::Range(everything()));
     script.ok(5_100, 5_101, compact(3));
     script.lost(5_200, put("x", "1"));
-    script.ok(
-        5_300,
-        5_301,
-        Request::Admin(Admin {
-            name: "MemberAdd".into(),
-            ..Admin::default()
-        }),
-    );
+    script.ok(5_300, 5_301, Request::Admin(Admin { name: "MemberAdd".into(), ..Admin::default() }));
     let stream = script.stream(6_000);
     script.watch(6_000, stream, 1, all_keys(), 3);
     let canceled = true;
     script.on_response(
         6_001,
         stream,
-        WatchResponse {
-            canceled,
-            compact_revision: 3,
-            ..WatchResponse::default()
-        },
+        WatchResponse { canceled, compact_revision: 3, ..WatchResponse::default() },
     );
-    script.on_stream(
-        6_002,
-        stream,
-        StreamEvent::Closed {
-            code: 0,
-            text: String::new(),
-        },
-    );
+    script.on_stream(6_002, stream, StreamEvent::Closed { code: 0, text: String::new() });
     let stream = script.stream(6_003);
-    script.watch(
-        6_003,
-        stream,
-        1,
-        WatchCreate {
-            start_revision: 3,
-            ..all_keys()
-        },
-        3,
-    );
-    script.extra.push(Record::Fault(Fault {
-        kind: "kill".into(),
-        took_effect: true,
-        ..Fault::default()
-    }));
-    script.extra.push(Record::Fault(Fault {
-        kind: "pause".into(),
-        took_effect: false,
-        ..Fault::default()
-    }));
-    script.extra.push(Record::Leader(Leader {
-        at: 1,
-        member: 0,
-        term: 7,
-    }));
+    script.watch(6_003, stream, 1, WatchCreate { start_revision: 3, ..all_keys() }, 3);
+    script.extra.push(Record::Fault(Fault { kind: "kill".into(), took_effect: true, ..Fault::default() }));
+    script.extra.push(Record::Fault(Fault { kind: "pause".into(), took_effect: false, ..Fault::default() }));
+    script.extra.push(Record::Leader(Leader { at: 1, member: 0, term: 7 }));
     let history = script.history();
     let evidence = Evidence::new(&history, &[]);
     let (_, timeline) = order::check(&evidence);

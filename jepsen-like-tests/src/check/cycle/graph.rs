@@ -50,10 +50,7 @@ impl Graph {
             }
         }
         returns.sort_unstable();
-        let mut graph = Self {
-            edges: vec![Vec::new(); calls + returns.len()],
-            calls,
-        };
+        let mut graph = Self { edges: vec![Vec::new(); calls + returns.len()], calls };
         for (place, (_, index)) in returns.iter().enumerate() {
             graph.add(*index, calls + place, Edge::RealTime);
             if place > 0 {

@@ -42,12 +42,7 @@ pub fn encode(elements: &[String]) -> Blob {
 
 /// The elements of a list.
 pub fn decode(value: &Blob) -> Vec<String> {
-    value
-        .text()
-        .split(SEPARATOR)
-        .filter(|element| !element.is_empty())
-        .map(str::to_owned)
-        .collect()
+    value.text().split(SEPARATOR).filter(|element| !element.is_empty()).map(str::to_owned).collect()
 }
 
 fn is_list(key: &Blob) -> bool {
@@ -84,12 +79,7 @@ fn sights(operations: &[Operation]) -> BTreeMap<Blob, Vec<Sight>> {
     for (index, operation) in operations.iter().enumerate() {
         let mut add = |key: &Blob, elements: Vec<String>, written: bool, timed: bool| {
             if is_list(key) {
-                let sight = Sight {
-                    operation: index,
-                    elements,
-                    written,
-                    timed,
-                };
+                let sight = Sight { operation: index, elements, written, timed };
                 lists.entry(key.clone()).or_default().push(sight);
             }
         };
@@ -129,11 +119,7 @@ fn of_range(range: &Range, response: &RangeResponse, add: &mut impl FnMut(&Blob,
 }
 
 fn of_txn(txn: &Txn, response: &TxnResponse, add: &mut impl FnMut(&Blob, Vec<String>, bool, bool)) {
-    let ops = if response.succeeded {
-        &txn.success
-    } else {
-        &txn.failure
-    };
+    let ops = if response.succeeded { &txn.success } else { &txn.failure };
     let mut own: HashSet<&Blob> = HashSet::new();
     for (op, response) in ops.iter().zip(&response.responses) {
         match (op, response) {
@@ -160,21 +146,14 @@ fn judge_list(
     findings: &mut Vec<String>,
 ) {
     let certain = |sight: &&Sight| !sight.written || !operations[sight.operation].is_unknown();
-    let Some(longest) = sights
-        .iter()
-        .filter(certain)
-        .max_by_key(|sight| sight.elements.len())
-        .cloned()
+    let Some(longest) = sights.iter().filter(certain).max_by_key(|sight| sight.elements.len()).cloned()
     else {
         return;
     };
     let name = |sight: &Sight| describe(&operations[sight.operation]);
     let mut met = HashSet::new();
     if let Some(twice) = longest.elements.iter().find(|element| !met.insert(*element)) {
-        findings.push(format!(
-            "{key}: element {twice} is there twice in {}",
-            name(&longest)
-        ));
+        findings.push(format!("{key}: element {twice} is there twice in {}", name(&longest)));
     }
     let mut writers: HashMap<&str, &Sight> = HashMap::new();
     for sight in sights.iter().filter(|sight| sight.written) {
@@ -188,38 +167,24 @@ fn judge_list(
     }
     for sight in sights.iter().filter(certain) {
         if !longest.elements.starts_with(&sight.elements) {
-            let lost: Vec<_> = sight
-                .elements
-                .iter()
-                .filter(|element| !longest.elements.contains(element))
-                .collect();
+            let lost: Vec<_> =
+                sight.elements.iter().filter(|element| !longest.elements.contains(element)).collect();
             findings.push(format!(
                 "{key}: {} saw [{}], {} saw [{}]: {}",
                 name(sight),
                 sight.elements.join(" "),
                 name(&longest),
                 longest.elements.join(" "),
-                if lost.is_empty() {
-                    "in another order".to_owned()
-                } else {
-                    format!("{lost:?} lost")
-                },
+                if lost.is_empty() { "in another order".to_owned() } else { format!("{lost:?} lost") },
             ));
         }
     }
     for (place, element) in longest.elements.iter().enumerate() {
         let Some(writer) = writers.get(element.as_str()) else {
-            findings.push(format!(
-                "{key}: nobody appended {element}, which {} saw",
-                name(&longest)
-            ));
+            findings.push(format!("{key}: nobody appended {element}, which {} saw", name(&longest)));
             continue;
         };
-        if let Some(next) = longest
-            .elements
-            .get(place + 1)
-            .and_then(|next| writers.get(next.as_str()))
-        {
+        if let Some(next) = longest.elements.get(place + 1).and_then(|next| writers.get(next.as_str())) {
             graph.add(writer.operation, next.operation, Edge::WriteWrite);
         }
     }

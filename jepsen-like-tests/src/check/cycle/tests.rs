@@ -13,10 +13,7 @@ fn append(key: &str, elements: &str) -> Request {
 }
 
 fn read_both() -> Request {
-    Request::Txn(Txn {
-        success: vec![get_op("list/x"), get_op("list/y")],
-        ..Txn::default()
-    })
+    Request::Txn(Txn { success: vec![get_op("list/x"), get_op("list/y")], ..Txn::default() })
 }
 
 /// Ids: 0 x=[1], 1 x=[1 2], 2 read x, 3 y=[a], 4 read both, 5 txn {x=[1 2 3], y=[a b]}, 6 read both, 7 read
@@ -29,14 +26,7 @@ fn good() -> Script {
     script.ok(7, 8, append("list/y", "a"));
     script.ok(9, 10, read_both());
     let ops = vec![put_op("list/x", "1 2 3"), put_op("list/y", "a b")];
-    script.ok(
-        11,
-        12,
-        Request::Txn(Txn {
-            success: ops,
-            ..Txn::default()
-        }),
-    );
+    script.ok(11, 12, Request::Txn(Txn { success: ops, ..Txn::default() }));
     script.ok(13, 14, read_both());
     script.ok(15, 16, get("list/x"));
     script.ok(17, 18, get("list/y"));
@@ -67,14 +57,10 @@ const REJECTED: &[Spoiler] = &[
         saw(s, 6, 0, "1 2");
         saw(s, 7, 0, "1 2");
     }),
-    ("an element in the middle is lost", "order", |s| {
-        saw(s, 7, 0, "1 3")
-    }),
+    ("an element in the middle is lost", "order", |s| saw(s, 7, 0, "1 3")),
     ("an element is doubled", "twice", |s| saw(s, 7, 0, "1 2 3 1")),
     ("elements are reordered", "order", |s| saw(s, 7, 0, "2 1 3")),
-    ("an element nobody appended", "nobody appended", |s| {
-        saw(s, 7, 0, "1 2 3 9")
-    }),
+    ("an element nobody appended", "nobody appended", |s| saw(s, 7, 0, "1 2 3 9")),
     ("an update is lost", "lost", |s| {
         s.line(19, 20, append("list/x", "1 2 4"), s.lines[0].outcome.clone());
     }),
@@ -96,10 +82,7 @@ const REJECTED: &[Spoiler] = &[
         // Each reads the other's list as empty and appends to its own.
         *s = Script::default();
         let skew = |read: &str, write: &str, value: &str| {
-            Request::Txn(Txn {
-                success: vec![get_op(read), put_op(write, value)],
-                ..Txn::default()
-            })
+            Request::Txn(Txn { success: vec![get_op(read), put_op(write, value)], ..Txn::default() })
         };
         s.ok(1, 9, skew("list/x", "list/y", "a"));
         let second = s.ok(1, 9, skew("list/y", "list/x", "1"));
@@ -137,30 +120,19 @@ const ACCEPTED: &[Variation] = &[
         s.failed(5, 6, append("list/x", "1 9"), "etcdserver: request is too large");
     }),
     ("a serializable read is late", |s| {
-        let request = Request::Range(Range {
-            key: "list/x".into(),
-            serializable: true,
-            ..Range::default()
-        });
+        let request = Request::Range(Range { key: "list/x".into(), serializable: true, ..Range::default() });
         let id = s.ok(20, 21, request);
         saw(s, id, 0, "1");
     }),
     ("the other branch of a transaction", |s| {
-        let Request::Txn(mut txn) = cas("list/x", "nothing", "1 2 3 4") else {
-            unreachable!()
-        };
-        txn.failure = vec![TxnOp::Range(Range {
-            key: "list/x".into(),
-            ..Range::default()
-        })];
+        let Request::Txn(mut txn) = cas("list/x", "nothing", "1 2 3 4") else { unreachable!() };
+        txn.failure = vec![TxnOp::Range(Range { key: "list/x".into(), ..Range::default() })];
         s.ok(20, 21, Request::Txn(txn));
     }),
     ("other keys are not lists", |s| {
         s.ok(20, 21, put("x", "5"));
         let id = s.ok(22, 23, get("x"));
-        let Outcome::Ok(Response::Range(response)) = &mut s.lines[id].outcome else {
-            unreachable!()
-        };
+        let Outcome::Ok(Response::Range(response)) = &mut s.lines[id].outcome else { unreachable!() };
         response.kvs[0].value = "7".into();
     }),
 ];

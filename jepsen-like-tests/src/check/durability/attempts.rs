@@ -29,11 +29,7 @@ impl Attempts {
             match &operation.request {
                 Request::Put(put) => attempts.add(&TxnOp::Put(put.clone())),
                 Request::DeleteRange(delete) => attempts.add(&TxnOp::DeleteRange(delete.clone())),
-                Request::Txn(txn) => txn
-                    .success
-                    .iter()
-                    .chain(&txn.failure)
-                    .for_each(|op| attempts.add(op)),
+                Request::Txn(txn) => txn.success.iter().chain(&txn.failure).for_each(|op| attempts.add(op)),
                 _ => {}
             }
         }
@@ -56,8 +52,7 @@ impl Attempts {
                 self.deleted.insert(delete.key.clone());
             }
             TxnOp::DeleteRange(delete) => {
-                self.deleted_ranges
-                    .push((delete.key.clone(), delete.range_end.clone()));
+                self.deleted_ranges.push((delete.key.clone(), delete.range_end.clone()));
             }
             TxnOp::Txn(txn) => txn.success.iter().chain(&txn.failure).for_each(|op| self.add(op)),
             TxnOp::Range(_) => {}
@@ -124,26 +119,14 @@ pub(super) fn changes_of(request: &Request, response: &Response) -> Vec<Change> 
     let mut changes = Vec::new();
     match (request, response) {
         (Request::Put(put), Response::Put(response)) => {
-            add_op(
-                &TxnOp::Put(put.clone()),
-                &TxnOpResponse::Put(response.clone()),
-                &mut changes,
-            );
+            add_op(&TxnOp::Put(put.clone()), &TxnOpResponse::Put(response.clone()), &mut changes);
         }
         (Request::DeleteRange(delete), Response::DeleteRange(response)) => {
             let (op, response) = (delete.clone(), response.clone());
-            add_op(
-                &TxnOp::DeleteRange(op),
-                &TxnOpResponse::DeleteRange(response),
-                &mut changes,
-            );
+            add_op(&TxnOp::DeleteRange(op), &TxnOpResponse::DeleteRange(response), &mut changes);
         }
         (Request::Txn(txn), Response::Txn(response)) => {
-            let ops = if response.succeeded {
-                &txn.success
-            } else {
-                &txn.failure
-            };
+            let ops = if response.succeeded { &txn.success } else { &txn.failure };
             for (op, response) in ops.iter().zip(&response.responses) {
                 add_op(op, response, &mut changes);
             }
@@ -156,29 +139,17 @@ pub(super) fn changes_of(request: &Request, response: &Response) -> Vec<Change> 
 fn add_op(op: &TxnOp, response: &TxnOpResponse, changes: &mut Vec<Change>) {
     match (op, response) {
         (TxnOp::Put(put), TxnOpResponse::Put(_)) => {
-            changes.push(Change::Put(
-                put.key.clone(),
-                (!put.ignore_value).then(|| put.value.clone()),
-            ));
+            changes.push(Change::Put(put.key.clone(), (!put.ignore_value).then(|| put.value.clone())));
         }
         (TxnOp::DeleteRange(delete), TxnOpResponse::DeleteRange(response)) => {
             if delete.range_end.is_empty() && response.deleted > 0 {
                 changes.push(Change::Delete(delete.key.clone()));
             } else {
-                changes.extend(
-                    response
-                        .prev_kvs
-                        .iter()
-                        .map(|pair| Change::Delete(pair.key.clone())),
-                );
+                changes.extend(response.prev_kvs.iter().map(|pair| Change::Delete(pair.key.clone())));
             }
         }
         (TxnOp::Txn(txn), TxnOpResponse::Txn(response)) => {
-            let ops = if response.succeeded {
-                &txn.success
-            } else {
-                &txn.failure
-            };
+            let ops = if response.succeeded { &txn.success } else { &txn.failure };
             for (op, response) in ops.iter().zip(&response.responses) {
                 add_op(op, response, changes);
             }

@@ -29,28 +29,15 @@ impl Last {
         let Some(begin) = evidence.history.phase(Phase::Final) else {
             return Err("the history has no final phase".to_owned());
         };
-        let mut reads = evidence
-            .operations
-            .iter()
-            .filter(|operation| operation.call >= begin)
-            .rev();
+        let mut reads = evidence.operations.iter().filter(|operation| operation.call >= begin).rev();
         let Some((reader, revision, pairs)) = reads.find_map(read_of_everything) else {
             return Err("nobody read all keys in the final phase".to_owned());
         };
         let Some((whole_from, events)) = watch_of_everything(evidence, begin, reader.client) else {
             return Err("who read all keys last did not watch them from the beginning".to_owned());
         };
-        let events = events
-            .into_iter()
-            .filter(|event| event.kv.mod_revision <= revision)
-            .collect();
-        Ok(Self {
-            called: reader.call,
-            revision,
-            pairs,
-            whole_from,
-            events,
-        })
+        let events = events.into_iter().filter(|event| event.kv.mod_revision <= revision).collect();
+        Ok(Self { called: reader.call, revision, pairs, whole_from, events })
     }
 }
 
@@ -63,11 +50,7 @@ fn read_of_everything(operation: &Operation) -> Option<(&Operation, i64, BTreeMa
     else {
         return None;
     };
-    let plain = Range {
-        key: range.key.clone(),
-        range_end: range.range_end.clone(),
-        ..Range::default()
-    };
+    let plain = Range { key: range.key.clone(), range_end: range.range_end.clone(), ..Range::default() };
     let whole = is_everything(&range.key, &range.range_end) && *range == plain && !response.more;
     let pairs = response.kvs.iter().map(|pair| (pair.key.clone(), pair.clone()));
     whole.then(|| (operation, response.header.revision, pairs.collect()))
@@ -83,9 +66,7 @@ fn watch_of_everything(evidence: &Evidence<'_>, begin: u64, client: u32) -> Opti
     for record in records.filter(|record| record.at >= begin && record.client == client) {
         match &record.event {
             StreamEvent::Create { request, .. } if request.start_revision > 0 => {
-                streams
-                    .entry(record.stream)
-                    .or_insert_with(|| (request.clone(), Vec::new(), true));
+                streams.entry(record.stream).or_insert_with(|| (request.clone(), Vec::new(), true));
             }
             StreamEvent::Response(response) => {
                 if let Some((_, events, alive)) = streams.get_mut(&record.stream) {
@@ -99,11 +80,7 @@ fn watch_of_everything(evidence: &Evidence<'_>, begin: u64, client: u32) -> Opti
     for (request, events, alive) in streams.into_values() {
         let whole = is_everything(&request.key, &request.range_end) && !request.no_put && !request.no_delete;
         // At a compact revision only what compaction kept is left; whole is what comes after.
-        let from = if request.start_revision <= 2 {
-            2
-        } else {
-            request.start_revision + 1
-        };
+        let from = if request.start_revision <= 2 { 2 } else { request.start_revision + 1 };
         if whole && alive && best.as_ref().is_none_or(|(best, _)| from < *best) {
             let mut events = events;
             events.retain(|event| event.kv.mod_revision >= from);

@@ -43,10 +43,9 @@ pub fn check(evidence: &Evidence<'_>) -> Verdict {
 
 fn show(event: &Event) -> String {
     match event.kind {
-        EventKind::Put => format!(
-            "put {}={} at revision {}",
-            event.kv.key, event.kv.value, event.kv.mod_revision
-        ),
+        EventKind::Put => {
+            format!("put {}={} at revision {}", event.kv.key, event.kv.value, event.kv.mod_revision)
+        }
         EventKind::Delete => format!("delete {} at revision {}", event.kv.key, event.kv.mod_revision),
     }
 }
@@ -58,18 +57,12 @@ fn consecutive_revisions(last: &Last) -> Vec<String> {
     for event in &last.events {
         let revision = event.kv.mod_revision;
         if revision > next {
-            findings.push(format!(
-                "revisions {next} to {} are gone from the final history",
-                revision - 1
-            ));
+            findings.push(format!("revisions {next} to {} are gone from the final history", revision - 1));
         }
         next = next.max(revision + 1);
     }
     if next <= last.revision {
-        findings.push(format!(
-            "revisions {next} to {} are gone from the final history",
-            last.revision
-        ));
+        findings.push(format!("revisions {next} to {} are gone from the final history", last.revision));
     }
     findings
 }
@@ -146,15 +139,10 @@ fn nothing_lost(evidence: &Evidence<'_>, last: &Last) -> Vec<String> {
         }
         for change in changes_of(&operation.request, response) {
             let there = if revision >= last.whole_from {
-                by_revision
-                    .get(&revision)
-                    .is_some_and(|events| events.iter().any(|event| change.is(event)))
+                by_revision.get(&revision).is_some_and(|events| events.iter().any(|event| change.is(event)))
             } else {
                 // Compacted: a later version, or a reason for none.
-                let kept = last
-                    .pairs
-                    .get(change.key())
-                    .is_some_and(|pair| pair.mod_revision >= revision);
+                let kept = last.pairs.get(change.key()).is_some_and(|pair| pair.mod_revision >= revision);
                 kept || change.is_delete() || attempts.may_delete(change.key())
             };
             if !there {
@@ -186,15 +174,9 @@ fn nothing_invented(evidence: &Evidence<'_>, last: &Last) -> Vec<String> {
             state.insert(key, &event.kv);
         }
     }
-    let pairs = last
-        .pairs
-        .values()
-        .filter(|pair| pair.mod_revision < last.whole_from);
+    let pairs = last.pairs.values().filter(|pair| pair.mod_revision < last.whole_from);
     for pair in pairs.filter(|pair| !attempts.may_put(pair)) {
-        findings.push(format!(
-            "{}={} was never attempted, or was rejected",
-            pair.key, pair.value
-        ));
+        findings.push(format!("{}={} was never attempted, or was rejected", pair.key, pair.value));
     }
     findings
 }

@@ -16,32 +16,18 @@ fn finished(from: i64) -> Script {
     script.ok(1, 2, put("a", "1"));
     script.ok(3, 4, put("b", "1"));
     let ops = vec![put_op("a", "2"), put_op("c", "1")];
-    script.ok(
-        5,
-        6,
-        Request::Txn(Txn {
-            success: ops,
-            ..Txn::default()
-        }),
-    );
+    script.ok(5, 6, Request::Txn(Txn { success: ops, ..Txn::default() }));
     script.ok(7, 8, delete("b"));
     script.unknown(9, put("d", "1"));
     script.lost(10, put("e", "1"));
     script.failed(11, 12, put("f", "1"), "etcdserver: request is too large");
-    let range = DeleteRange {
-        key: "x".into(),
-        range_end: "z".into(),
-        prev_kv: true,
-    };
+    let range = DeleteRange { key: "x".into(), range_end: "z".into(), prev_kv: true };
     script.ok(13, 14, Request::DeleteRange(range));
     script.ok(15, 16, put("a", "3"));
     script.mark(100, Phase::Final);
     final_read(&mut script);
     let stream = script.stream(103);
-    let request = WatchCreate {
-        start_revision: from,
-        ..all_keys()
-    };
+    let request = WatchCreate { start_revision: from, ..all_keys() };
     script.watch(103, stream, 0, request.clone(), 7);
     script.deliver(104, stream, &request, &(from..8).collect::<Vec<_>>());
     script
@@ -56,10 +42,7 @@ fn final_read(script: &mut Script) {
 fn events(script: &mut Script) -> Vec<&mut Vec<Event>> {
     let mut found = Vec::new();
     for record in &mut script.extra {
-        if let Record::Stream(StreamRecord {
-            event: StreamEvent::Response(response),
-            ..
-        }) = record
+        if let Record::Stream(StreamRecord { event: StreamEvent::Response(response), .. }) = record
             && !response.created
         {
             found.push(&mut response.events);
@@ -76,9 +59,7 @@ fn last_read(script: &mut Script) -> &mut Vec<crate::history::KeyValue> {
 }
 
 const REJECTED: &[Spoiler] = &[
-    ("an acknowledged write is gone", "is lost: put b=1", |s| {
-        events(s)[1].clear()
-    }),
+    ("an acknowledged write is gone", "is lost: put b=1", |s| events(s)[1].clear()),
     ("half of a transaction is gone", "is lost: put c=1", |s| {
         events(s)[2].pop();
     }),
@@ -87,12 +68,8 @@ const REJECTED: &[Spoiler] = &[
         events(s)[5].clear();
         s.header(9).revision = 6;
     }),
-    ("another value", "is lost: put a=1", |s| {
-        events(s)[0][0].kv.value = "7".into()
-    }),
-    ("a value nobody wrote", "never attempted", |s| {
-        events(s)[4][0].kv.value = "7".into()
-    }),
+    ("another value", "is lost: put a=1", |s| events(s)[0][0].kv.value = "7".into()),
+    ("a value nobody wrote", "never attempted", |s| events(s)[4][0].kv.value = "7".into()),
     ("a key nobody wrote", "never attempted", |s| {
         let mut event = events(s)[4][0].clone();
         event.kv.key = "q".into();
@@ -106,45 +83,27 @@ const REJECTED: &[Spoiler] = &[
         event.kv.key = "c".into();
         events(s)[3].push(event);
     }),
-    ("a revision is missing", "revisions 6 to 6 are gone", |s| {
-        events(s)[4].clear()
-    }),
-    ("a version is skipped", "has version 3 after version 1", |s| {
-        events(s)[2][0].kv.version = 3
-    }),
-    ("a deleted key lives on", "has version 2 after nothing", |s| {
-        events(s)[4][0].kv.version = 2
-    }),
-    ("a key is created twice", "after version", |s| {
-        events(s)[5][0].kv.create_revision = 7
-    }),
+    ("a revision is missing", "revisions 6 to 6 are gone", |s| events(s)[4].clear()),
+    ("a version is skipped", "has version 3 after version 1", |s| events(s)[2][0].kv.version = 3),
+    ("a deleted key lives on", "has version 2 after nothing", |s| events(s)[4][0].kv.version = 2),
+    ("a key is created twice", "after version", |s| events(s)[5][0].kv.create_revision = 7),
     ("the final read lacks a key", "the final read", |s| {
         last_read(s).remove(0);
     }),
-    (
-        "the final read has more than there was",
-        "the final history has not",
-        |s| {
-            let mut pair = last_read(s)[0].clone();
-            pair.key = "e".into();
-            last_read(s).push(pair);
-        },
-    ),
-    ("the final read is old", "the final read", |s| {
-        last_read(s)[0].value = "2".into()
+    ("the final read has more than there was", "the final history has not", |s| {
+        let mut pair = last_read(s)[0].clone();
+        pair.key = "e".into();
+        last_read(s).push(pair);
     }),
+    ("the final read is old", "the final read", |s| last_read(s)[0].value = "2".into()),
 ];
 
 const COMPACTED: &[Spoiler] = &[
     ("a compacted write left no trace", "is lost: put c=1", |s| {
         last_read(s).remove(1);
     }),
-    ("an old pair that nobody wrote", "never attempted", |s| {
-        last_read(s)[1].value = "7".into()
-    }),
-    ("a write after compaction is gone", "is lost: put a=3", |s| {
-        events(s)[2].clear()
-    }),
+    ("an old pair that nobody wrote", "never attempted", |s| last_read(s)[1].value = "7".into()),
+    ("a write after compaction is gone", "is lost: put a=3", |s| events(s)[2].clear()),
 ];
 
 const ACCEPTED: &[Variation] = &[
@@ -154,19 +113,13 @@ const ACCEPTED: &[Variation] = &[
     }),
     ("a second watch that starts later", |s| {
         let stream = s.stream(105);
-        let request = WatchCreate {
-            start_revision: 6,
-            ..all_keys()
-        };
+        let request = WatchCreate { start_revision: 6, ..all_keys() };
         s.watch(105, stream, 1, request.clone(), 7);
         s.deliver(106, stream, &request, &[6, 7]);
     }),
     // Seed 7238484 of the simulation had one that took it for the final watch, and history for lost.
     ("a watcher of another client that left at once", |s| {
-        let request = WatchCreate {
-            start_revision: 1,
-            ..all_keys()
-        };
+        let request = WatchCreate { start_revision: 1, ..all_keys() };
         s.extra.push(Record::Stream(StreamRecord {
             at: 103 * MS,
             client: 1,
@@ -178,15 +131,7 @@ const ACCEPTED: &[Variation] = &[
     ("events after the final read", |s| {
         s.ok(110, 111, put("z", "1"));
         let events = s.events(&all_keys(), 8);
-        s.on_response(
-            112,
-            1,
-            WatchResponse {
-                header: header(8),
-                events,
-                ..WatchResponse::default()
-            },
-        );
+        s.on_response(112, 1, WatchResponse { header: header(8), events, ..WatchResponse::default() });
     }),
     ("the end of a lease deletes", |s| {
         *s = Script::default();
@@ -225,8 +170,6 @@ fn without_final_reads_nothing_can_be_said() {
     script.lines.truncate(9);
     assert!(matches!(script.judge(check), Verdict::Invalid(_)));
     let mut script = finished(1);
-    script
-        .extra
-        .retain(|record| !matches!(record, Record::Mark { .. }));
+    script.extra.retain(|record| !matches!(record, Record::Mark { .. }));
     assert!(matches!(script.judge(check), Verdict::Invalid(_)));
 }

@@ -41,16 +41,9 @@ impl Unrest {
             }
         }
         terms.sort_unstable();
-        let changes = terms
-            .windows(2)
-            .map(|pair| (pair[0].2.min(pair[1].1), pair[1].1))
-            .collect();
+        let changes = terms.windows(2).map(|pair| (pair[0].2.min(pair[1].1), pair[1].1)).collect();
         let took_effect = evidence.history.faults().filter(|fault| fault.took_effect);
-        Self {
-            changes,
-            checkpoint_step,
-            faults: took_effect.map(|fault| (fault.start, fault.end)).collect(),
-        }
+        Self { changes, checkpoint_step, faults: took_effect.map(|fault| (fault.start, fault.end)).collect() }
     }
 
     /// The latest moment at which a lease may end that was last renewed at `renewed`, when that is asked for
@@ -58,9 +51,8 @@ impl Unrest {
     pub(super) fn latest_end(&self, renewed: u64, at: u64, ttl: u64, limits: &Limits) -> u64 {
         let changes = self.changes.iter().map(|(start, end)| (*start, *end, true));
         let faults = self.faults.iter().map(|(start, end)| (*start, *end, false));
-        let mut events: Vec<_> = (changes.chain(faults))
-            .filter(|(start, end, _)| *end > renewed && *start < at)
-            .collect();
+        let mut events: Vec<_> =
+            (changes.chain(faults)).filter(|(start, end, _)| *end > renewed && *start < at).collect();
         events.sort_unstable();
         let mut latest = renewed + ttl + limits.lease_late;
         // The leader that has renewed the lease writes no checkpoint, so only the time under its successors

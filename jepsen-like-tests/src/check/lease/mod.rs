@@ -53,21 +53,12 @@ struct Life<'a> {
 impl Life<'_> {
     /// Alive at least until here.
     fn alive_until(&self) -> u64 {
-        self.good
-            .iter()
-            .map(|(call, _)| call + self.ttl)
-            .max()
-            .unwrap_or(0)
+        self.good.iter().map(|(call, _)| call + self.ttl).max().unwrap_or(0)
     }
 
     /// The last moment at which its time may have begun again.
     fn last_renewed(&self) -> u64 {
-        self.good
-            .iter()
-            .map(|(_, ret)| *ret)
-            .max()
-            .unwrap_or(0)
-            .max(self.maybe_renewed)
+        self.good.iter().map(|(_, ret)| *ret).max().unwrap_or(0).max(self.maybe_renewed)
     }
 }
 
@@ -148,9 +139,7 @@ fn lives<'a>(evidence: &'a Evidence<'_>, timeline: &Timeline) -> BTreeMap<i64, V
     for change in &timeline.changes {
         if let Maker::Expiry(id) = change.maker {
             let born = |life: &&mut Life<'_>| life.revision < change.revision;
-            let life = lives
-                .get_mut(&id)
-                .and_then(|lives| lives.iter_mut().rev().find(born));
+            let life = lives.get_mut(&id).and_then(|lives| lives.iter_mut().rev().find(born));
             if let Some(life) = life {
                 life.expired = life.expired.or(Some(change.revision));
             }
@@ -165,11 +154,7 @@ fn life_of<'l, 'a>(
     id: i64,
     operation: &Operation,
 ) -> Option<&'l mut Life<'a>> {
-    lives
-        .get_mut(&id)?
-        .iter_mut()
-        .rev()
-        .find(|life| life.grant.call < operation.ret)
+    lives.get_mut(&id)?.iter_mut().rev().find(|life| life.grant.call < operation.ret)
 }
 
 /// Neither early nor late.
@@ -226,10 +211,8 @@ fn check_never_ends(
         return None;
     }
     let mut attached = BTreeMap::new();
-    for event in timeline
-        .between(life.revision + 1, timeline.revision())
-        .iter()
-        .flat_map(|change| &change.events)
+    for event in
+        timeline.between(life.revision + 1, timeline.revision()).iter().flat_map(|change| &change.events)
     {
         let holds = event.kind == EventKind::Put && event.kv.lease == life.id;
         attached.insert(&event.kv.key, holds);
@@ -242,12 +225,7 @@ fn check_never_ends(
         }
         _ => false,
     };
-    let last = evidence
-        .operations
-        .iter()
-        .filter(sees_the_end)
-        .map(|operation| operation.call)
-        .max()?;
+    let last = evidence.operations.iter().filter(sees_the_end).map(|operation| operation.call).max()?;
     let latest = unrest.latest_end(life.last_renewed(), last, life.ttl, limits);
     (last > latest).then(|| {
         format!(
@@ -297,26 +275,15 @@ fn check_answer(
             let renewed = life.good.iter().filter(|(_, ret)| *ret < operation.call);
             let until = renewed.map(|(call, _)| call + life.ttl).max().unwrap_or(0);
             let short = life.revoked.is_none() && until > operation.ret + above;
-            short.then(|| {
-                format!(
-                    "{} s left, but it lives until {} at least",
-                    response.ttl,
-                    seconds(until)
-                )
-            })
+            short.then(|| format!("{} s left, but it lives until {} at least", response.ttl, seconds(until)))
         }
         (request, Outcome::Failed { text, .. }) if text == Rejected::LeaseNotFound.status().1 => {
             let mut named = Vec::new();
             leases_of(request, &mut named);
-            let reasons: Vec<_> = named
-                .into_iter()
-                .map(|id| gone_while_alive(life_of(id)?, operation))
-                .collect();
+            let reasons: Vec<_> =
+                named.into_iter().map(|id| gone_while_alive(life_of(id)?, operation)).collect();
             // One of them must have been missing.
-            reasons
-                .into_iter()
-                .collect::<Option<Vec<_>>>()
-                .and_then(|reasons| reasons.into_iter().next())
+            reasons.into_iter().collect::<Option<Vec<_>>>().and_then(|reasons| reasons.into_iter().next())
         }
         _ => None,
     }
@@ -327,11 +294,7 @@ fn gone_while_alive(life: &Life<'_>, operation: &Operation) -> Option<String> {
     let may_be_revoked = life.revoked.is_some_and(|revoke| revoke.call < operation.ret);
     let alive = operation.ret < life.alive_until() && !may_be_revoked;
     alive.then(|| {
-        format!(
-            "lease {} is gone, although it lives until {} at least",
-            life.id,
-            seconds(life.alive_until())
-        )
+        format!("lease {} is gone, although it lives until {} at least", life.id, seconds(life.alive_until()))
     })
 }
 
@@ -340,10 +303,7 @@ fn alive_when_gone(life: &Life<'_>, operation: &Operation, ttl: i64, timeline: &
     if ttl.unsigned_abs() * SECOND != life.ttl {
         return Some(format!("TTL is {ttl}, must be {}", seconds(life.ttl)));
     }
-    let expired = life
-        .expired
-        .and_then(|revision| timeline.change(revision))
-        .map(|change| change.not_after);
+    let expired = life.expired.and_then(|revision| timeline.change(revision)).map(|change| change.not_after);
     let ended = life.surely_revoked.into_iter().chain(expired).min()?;
     (operation.call > ended).then(|| format!("lease {} had ended at {} already", life.id, seconds(ended)))
 }

@@ -24,9 +24,7 @@ fn good() -> Script {
     script.ok(300, 310, put_leased("b", "1", 5));
     script.ok(4000, 4010, keep_alive(5));
     let id = script.ok(6000, 6010, time_to_live(5));
-    let Response::LeaseTimeToLive(response) = script.response(id) else {
-        unreachable!()
-    };
+    let Response::LeaseTimeToLive(response) = script.response(id) else { unreachable!() };
     response.ttl = 7;
     script.ok(14_200, 14_210, Request::Range(everything()));
     script.model.apply(&revoke(5)).unwrap();
@@ -59,24 +57,12 @@ fn ends_between(script: &mut Script, before: u64, after: u64) {
 }
 
 const REJECTED: &[Spoiler] = &[
-    ("ends before its time", "ended early", |s| {
-        ends_between(s, 8_000, 9_000)
-    }),
-    ("ends just before its time", "ended early", |s| {
-        ends_between(s, 13_000, 13_980)
-    }),
-    ("a keepalive did not count", "ended early", |s| {
-        ends_between(s, 10_200, 10_300)
-    }),
-    ("ends long after its time", "ended late", |s| {
-        ends_between(s, 17_100, 17_200)
-    }),
+    ("ends before its time", "ended early", |s| ends_between(s, 8_000, 9_000)),
+    ("ends just before its time", "ended early", |s| ends_between(s, 13_000, 13_980)),
+    ("a keepalive did not count", "ended early", |s| ends_between(s, 10_200, 10_300)),
+    ("ends long after its time", "ended late", |s| ends_between(s, 17_100, 17_200)),
     ("ends much too late after a change of leader", "ended late", |s| {
-        s.extra.push(Record::Leader(Leader {
-            at: 9_000 * MS,
-            member: 1,
-            term: 2,
-        }));
+        s.extra.push(Record::Leader(Leader { at: 9_000 * MS, member: 1, term: 2 }));
         for id in 5..8 {
             s.header(id).raft_term = 2;
         }
@@ -91,74 +77,49 @@ const REJECTED: &[Spoiler] = &[
         s.line(8_000, 8_010, line.request, line.outcome);
     }),
     ("is gone for a put while it lives", "is gone, although", |s| {
-        s.failed(
-            8_000,
-            8_010,
-            put_leased("c", "1", 5),
-            "etcdserver: requested lease not found",
-        );
+        s.failed(8_000, 8_010, put_leased("c", "1", 5), "etcdserver: requested lease not found");
     }),
     ("is gone for a revoke while it lives", "is gone, although", |s| {
         s.failed(8_000, 8_010, revoke(5), "etcdserver: requested lease not found");
     }),
     ("has no time to live while it lives", "is gone, although", |s| {
-        let Response::LeaseTimeToLive(response) = s.response(4) else {
-            unreachable!()
-        };
+        let Response::LeaseTimeToLive(response) = s.response(4) else { unreachable!() };
         (response.ttl, response.granted_ttl) = (-1, 0);
     }),
     ("has too little time left", "s left", |s| {
-        let Response::LeaseTimeToLive(response) = s.response(4) else {
-            unreachable!()
-        };
+        let Response::LeaseTimeToLive(response) = s.response(4) else { unreachable!() };
         response.ttl = 3;
     }),
     ("was granted for another time", "granted TTL", |s| {
-        let Response::LeaseTimeToLive(response) = s.response(4) else {
-            unreachable!()
-        };
+        let Response::LeaseTimeToLive(response) = s.response(4) else { unreachable!() };
         response.granted_ttl = 60;
     }),
     ("is renewed for another time", "TTL is", |s| {
-        let Response::LeaseKeepAlive(response) = s.response(3) else {
-            unreachable!()
-        };
+        let Response::LeaseKeepAlive(response) = s.response(3) else { unreachable!() };
         response.ttl = 60;
     }),
     ("an answer about another lease", "about lease", |s| {
-        let Response::LeaseKeepAlive(response) = s.response(3) else {
-            unreachable!()
-        };
+        let Response::LeaseKeepAlive(response) = s.response(3) else { unreachable!() };
         response.id = 6;
     }),
     ("is renewed after its end", "already", |s| {
-        let Response::LeaseKeepAlive(response) = s.response(7) else {
-            unreachable!()
-        };
+        let Response::LeaseKeepAlive(response) = s.response(7) else { unreachable!() };
         response.ttl = 10;
     }),
     ("is renewed after it was revoked", "already", |s| {
         s.ok(20_000, 20_010, grant(6, 10));
         s.ok(20_100, 20_110, revoke(6));
         let id = s.ok(20_200, 20_210, keep_alive(6));
-        let Response::LeaseKeepAlive(response) = s.response(id) else {
-            unreachable!()
-        };
+        let Response::LeaseKeepAlive(response) = s.response(id) else { unreachable!() };
         response.ttl = 10;
     }),
 ];
 
 const ACCEPTED: &[Variation] = &[
     ("as it is", |_| {}),
-    ("nobody looked for a long time", |s| {
-        ends_between(s, 12_000, 90_000)
-    }),
+    ("nobody looked for a long time", |s| ends_between(s, 12_000, 90_000)),
     ("a change of leader gives it its time again", |s| {
-        s.extra.push(Record::Leader(Leader {
-            at: 9_000 * MS,
-            member: 1,
-            term: 2,
-        }));
+        s.extra.push(Record::Leader(Leader { at: 9_000 * MS, member: 1, term: 2 }));
         for id in 5..8 {
             s.header(id).raft_term = 2;
         }

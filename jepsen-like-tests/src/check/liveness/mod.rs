@@ -26,10 +26,7 @@ struct Writes {
 impl Writes {
     fn collect(operations: &[Operation]) -> Self {
         let writes = operations.iter().filter(|operation| {
-            matches!(
-                operation.request,
-                Request::Put(_) | Request::Txn(_) | Request::DeleteRange(_)
-            )
+            matches!(operation.request, Request::Put(_) | Request::Txn(_) | Request::DeleteRange(_))
         });
         let (mut acknowledged, mut calls) = (Vec::new(), Vec::new());
         for write in writes {
@@ -42,19 +39,12 @@ impl Writes {
         calls.sort_unstable();
         let returned = acknowledged.last().map_or(0, |(ret, _)| *ret);
         let end = calls.last().copied().unwrap_or(0).max(returned);
-        Self {
-            acknowledged: acknowledged.into_iter().map(|(ret, call)| (call, ret)).collect(),
-            calls,
-            end,
-        }
+        Self { acknowledged: acknowledged.into_iter().map(|(ret, call)| (call, ret)).collect(), calls, end }
     }
 
     /// When the first write was acknowledged that was called at `from` or later.
     fn first_after(&self, from: u64) -> Option<u64> {
-        self.acknowledged
-            .iter()
-            .find(|(call, _)| *call >= from)
-            .map(|(_, ret)| *ret)
+        self.acknowledged.iter().find(|(call, _)| *call >= from).map(|(_, ret)| *ret)
     }
 
     /// Whether the time from `from` on was long enough, and a write asked for in the first half of it.
@@ -70,20 +60,11 @@ pub fn check(evidence: &Evidence<'_>, limits: &Limits) -> Verdict {
     if writes.acknowledged.is_empty() {
         return Verdict::Invalid("no write was ever acknowledged".to_owned());
     }
-    let faults: Vec<&Fault> = evidence
-        .history
-        .faults()
-        .filter(|fault| fault.took_effect)
-        .collect();
+    let faults: Vec<&Fault> = evidence.history.faults().filter(|fault| fault.took_effect).collect();
     let mut findings = Vec::new();
     for (place, fault) in faults.iter().enumerate() {
-        let others = || {
-            faults
-                .iter()
-                .enumerate()
-                .filter(move |(other, _)| *other != place)
-                .map(|(_, other)| other)
-        };
+        let others =
+            || faults.iter().enumerate().filter(move |(other, _)| *other != place).map(|(_, other)| other);
         let disturbed = |from: u64, limit: u64| {
             others().any(|other| {
                 let worse = !other.majority_remains || other.slows;
@@ -98,12 +79,7 @@ pub fn check(evidence: &Evidence<'_>, limits: &Limits) -> Verdict {
             findings.extend(late(&writes, fault.start, limits.write_after_fault, &what));
         }
         if !disturbed(fault.end, limits.write_after_heal) {
-            findings.extend(late(
-                &writes,
-                fault.end,
-                limits.write_after_heal,
-                &format!("the end of {name}"),
-            ));
+            findings.extend(late(&writes, fault.end, limits.write_after_heal, &format!("the end of {name}")));
         }
     }
     findings.extend(calm(evidence, &writes, limits));
@@ -117,11 +93,7 @@ fn late(writes: &Writes, from: u64, limit: u64, what: &str) -> Option<String> {
     let first = writes.first_after(from);
     let gap = first.map(|first| first - from);
     gap.is_none_or(|gap| gap > limit).then(|| match gap {
-        Some(gap) => format!(
-            "the first write after {what} at {} took {}",
-            seconds(from),
-            seconds(gap)
-        ),
+        Some(gap) => format!("the first write after {what} at {} took {}", seconds(from), seconds(gap)),
         None => format!("no write was acknowledged after {what} at {}", seconds(from)),
     })
 }
@@ -131,23 +103,15 @@ fn calm(evidence: &Evidence<'_>, writes: &Writes, limits: &Limits) -> Vec<String
     let history = evidence.history;
     let phases = [
         (history.phase(Phase::Calm), history.phase(Phase::Faults)),
-        (
-            history
-                .phase(Phase::Healed)
-                .map(|at| at + limits.write_after_heal),
-            history.phase(Phase::Final),
-        ),
+        (history.phase(Phase::Healed).map(|at| at + limits.write_after_heal), history.phase(Phase::Final)),
     ];
     let mut findings = Vec::new();
     for (from, until) in phases {
         let (Some(from), Some(until)) = (from, until) else {
             continue;
         };
-        let inside = writes
-            .acknowledged
-            .iter()
-            .map(|(_, ret)| *ret)
-            .filter(|ret| (from..until).contains(ret));
+        let inside =
+            writes.acknowledged.iter().map(|(_, ret)| *ret).filter(|ret| (from..until).contains(ret));
         let mut last = from;
         for ret in inside.chain([until]) {
             let gap = ret.saturating_sub(last);

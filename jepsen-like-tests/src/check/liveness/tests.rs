@@ -48,52 +48,25 @@ fn good() -> Script {
 fn down(script: &mut Script, from: u64, until: u64) {
     for line in &mut script.lines {
         if (from * MS..until * MS).contains(&line.call) {
-            line.outcome = crate::history::Outcome::Unknown {
-                code: 14,
-                text: String::new(),
-            };
+            line.outcome = crate::history::Outcome::Unknown { code: 14, text: String::new() };
         }
     }
 }
 
 const REJECTED: &[Spoiler] = &[
-    ("too long after a kill", "the start of kill", |s| {
-        down(s, 10_000, 13_200)
-    }),
-    ("far too long after a kill", "the start of kill", |s| {
-        down(s, 10_000, 18_000)
-    }),
-    (
-        "never again after a kill",
-        "no write was acknowledged after the start",
-        |s| down(s, 10_000, 60_000),
-    ),
-    ("too long after the end of a fault", "the end of kill", |s| {
-        down(s, 14_000, 19_500)
-    }),
-    ("too long after everything has healed", "the end of kill", |s| {
-        down(s, 25_000, 31_000)
-    }),
-    (
-        "never again after everything has healed",
-        "the end of kill",
-        |s| down(s, 25_000, 60_000),
-    ),
-    ("a gap before any fault", "without a fault", |s| {
-        down(s, 2_000, 6_000)
-    }),
-    ("a gap from the beginning", "without a fault", |s| {
-        down(s, 0, 4_000)
-    }),
-    ("a gap long after everything has healed", "without a fault", |s| {
-        down(s, 40_000, 44_000)
-    }),
+    ("too long after a kill", "the start of kill", |s| down(s, 10_000, 13_200)),
+    ("far too long after a kill", "the start of kill", |s| down(s, 10_000, 18_000)),
+    ("never again after a kill", "no write was acknowledged after the start", |s| down(s, 10_000, 60_000)),
+    ("too long after the end of a fault", "the end of kill", |s| down(s, 14_000, 19_500)),
+    ("too long after everything has healed", "the end of kill", |s| down(s, 25_000, 31_000)),
+    ("never again after everything has healed", "the end of kill", |s| down(s, 25_000, 60_000)),
+    ("a gap before any fault", "without a fault", |s| down(s, 2_000, 6_000)),
+    ("a gap from the beginning", "without a fault", |s| down(s, 0, 4_000)),
+    ("a gap long after everything has healed", "without a fault", |s| down(s, 40_000, 44_000)),
     ("a gap at the end", "without a fault", |s| down(s, 55_000, 60_000)),
     ("a fault without an effect is no excuse", "without a fault", |s| {
         fault(s, 40_000, 44_000, false);
-        let Some(Record::Fault(fault)) = s.extra.last_mut() else {
-            unreachable!()
-        };
+        let Some(Record::Fault(fault)) = s.extra.last_mut() else { unreachable!() };
         fault.took_effect = false;
         down(s, 40_000, 44_000);
     }),
@@ -101,25 +74,18 @@ const REJECTED: &[Spoiler] = &[
 
 const ACCEPTED: &[Variation] = &[
     ("as it is", |_| {}),
-    ("without a majority there is no limit", |s| {
-        down(s, 20_000, 29_000)
-    }),
+    ("without a majority there is no limit", |s| down(s, 20_000, 29_000)),
     ("a second fault takes the place of the first", |s| {
         fault(s, 12_000, 14_000, true);
         down(s, 10_000, 14_500);
     }),
     ("a slow disk has no limit", |s| {
         fault(s, 10_000, 18_000, true);
-        let Some(Record::Fault(fault)) = s.extra.last_mut() else {
-            unreachable!()
-        };
+        let Some(Record::Fault(fault)) = s.extra.last_mut() else { unreachable!() };
         fault.slows = true;
         down(s, 10_000, 18_500);
     }),
-    ("nobody asked", |s| {
-        s.lines
-            .retain(|line| !(40_000 * MS..44_000 * MS).contains(&line.call))
-    }),
+    ("nobody asked", |s| s.lines.retain(|line| !(40_000 * MS..44_000 * MS).contains(&line.call))),
 ];
 
 #[test]

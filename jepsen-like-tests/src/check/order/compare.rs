@@ -25,11 +25,7 @@ pub(super) fn difference(
             delete_difference(expected, actual)
         }
         (Request::Txn(txn), Response::Txn(expected), Response::Txn(actual)) => {
-            let ops = if expected.succeeded {
-                &txn.success
-            } else {
-                &txn.failure
-            };
+            let ops = if expected.succeeded { &txn.success } else { &txn.failure };
             txn_difference(model, ops, expected, actual)
         }
         (_, Response::LeaseGrant(expected), Response::LeaseGrant(actual)) => {
@@ -39,13 +35,7 @@ pub(super) fn difference(
         | (_, Response::LeaseRevoke(_), Response::LeaseRevoke(_)) => None,
         _ => Some("the response is of another kind than the request".to_owned()),
     }
-    .or_else(|| {
-        field(
-            "header revision",
-            &expected.header().revision,
-            &actual.header().revision,
-        )
-    })
+    .or_else(|| field("header revision", &expected.header().revision, &actual.header().revision))
 }
 
 fn field<T: PartialEq + Debug>(name: &str, expected: &T, actual: &T) -> Option<String> {
@@ -54,20 +44,8 @@ fn field<T: PartialEq + Debug>(name: &str, expected: &T, actual: &T) -> Option<S
 
 fn pair(name: &str, expected: &KeyValue, actual: &KeyValue) -> Option<String> {
     field(&format!("{name} key"), &expected.key, &actual.key)
-        .or_else(|| {
-            field(
-                &format!("{name} {} value", actual.key),
-                &expected.value,
-                &actual.value,
-            )
-        })
-        .or_else(|| {
-            field(
-                &format!("{name} {} version", actual.key),
-                &expected.version,
-                &actual.version,
-            )
-        })
+        .or_else(|| field(&format!("{name} {} value", actual.key), &expected.value, &actual.value))
+        .or_else(|| field(&format!("{name} {} version", actual.key), &expected.version, &actual.version))
         .or_else(|| {
             let name = format!("{name} {} create revision", actual.key);
             field(&name, &expected.create_revision, &actual.create_revision)
@@ -76,13 +54,7 @@ fn pair(name: &str, expected: &KeyValue, actual: &KeyValue) -> Option<String> {
             let name = format!("{name} {} mod revision", actual.key);
             field(&name, &expected.mod_revision, &actual.mod_revision)
         })
-        .or_else(|| {
-            field(
-                &format!("{name} {} lease", actual.key),
-                &expected.lease,
-                &actual.lease,
-            )
-        })
+        .or_else(|| field(&format!("{name} {} lease", actual.key), &expected.lease, &actual.lease))
 }
 
 fn pairs(name: &str, expected: &[KeyValue], actual: &[KeyValue]) -> Option<String> {
@@ -90,10 +62,7 @@ fn pairs(name: &str, expected: &[KeyValue], actual: &[KeyValue]) -> Option<Strin
     if expected.len() != actual.len() {
         return field(&format!("{name} keys"), &keys(expected), &keys(actual));
     }
-    expected
-        .iter()
-        .zip(actual)
-        .find_map(|(expected, actual)| pair(name, expected, actual))
+    expected.iter().zip(actual).find_map(|(expected, actual)| pair(name, expected, actual))
 }
 
 fn optional(name: &str, expected: &Option<KeyValue>, actual: &Option<KeyValue>) -> Option<String> {
@@ -141,25 +110,12 @@ fn tied_difference(
         SortTarget::Value => (0, full(pair).value),
     };
     let sort_keys = |kvs: &[KeyValue]| kvs.iter().map(sort_key).collect::<Vec<_>>();
-    let all = model.range(
-        &Range {
-            limit: 0,
-            ..range.clone()
-        },
-        now,
-    );
+    let all = model.range(&Range { limit: 0, ..range.clone() }, now);
     let known: HashSet<&KeyValue> = all.kvs.iter().collect();
     let mut met = HashSet::new();
-    let stranger = actual
-        .kvs
-        .iter()
-        .find(|pair| !known.contains(pair) || !met.insert(&pair.key));
-    field(
-        "sorted values",
-        &sort_keys(&expected.kvs),
-        &sort_keys(&actual.kvs),
-    )
-    .or_else(|| stranger.map(|pair| format!("pair {pair:?} is not of the range, or there twice")))
+    let stranger = actual.kvs.iter().find(|pair| !known.contains(pair) || !met.insert(&pair.key));
+    field("sorted values", &sort_keys(&expected.kvs), &sort_keys(&actual.kvs))
+        .or_else(|| stranger.map(|pair| format!("pair {pair:?} is not of the range, or there twice")))
 }
 
 fn put_difference(expected: &PutResponse, actual: &PutResponse) -> Option<String> {
@@ -177,20 +133,12 @@ fn txn_difference(
     expected: &TxnResponse,
     actual: &TxnResponse,
 ) -> Option<String> {
-    let heads = field("succeeded", &expected.succeeded, &actual.succeeded).or_else(|| {
-        field(
-            "number of responses",
-            &expected.responses.len(),
-            &actual.responses.len(),
-        )
-    });
+    let heads = field("succeeded", &expected.succeeded, &actual.succeeded)
+        .or_else(|| field("number of responses", &expected.responses.len(), &actual.responses.len()));
     if heads.is_some() {
         return heads;
     }
-    let mut triples = ops
-        .iter()
-        .zip(expected.responses.iter().zip(&actual.responses))
-        .enumerate();
+    let mut triples = ops.iter().zip(expected.responses.iter().zip(&actual.responses)).enumerate();
     triples.find_map(|(place, (op, (expected, actual)))| {
         let found = match (op, expected, actual) {
             (TxnOp::Range(range), TxnOpResponse::Range(expected), TxnOpResponse::Range(actual)) => {
@@ -205,11 +153,7 @@ fn txn_difference(
                     .or_else(|| field("header", &expected.header, &actual.header))
             }
             (TxnOp::Txn(txn), TxnOpResponse::Txn(expected), TxnOpResponse::Txn(actual)) => {
-                let ops = if expected.succeeded {
-                    &txn.success
-                } else {
-                    &txn.failure
-                };
+                let ops = if expected.succeeded { &txn.success } else { &txn.failure };
                 txn_difference(model, ops, expected, actual)
                     .or_else(|| field("header", &expected.header, &actual.header))
             }

@@ -88,9 +88,7 @@ impl Timeline {
 
     /// What happened at a revision.
     pub fn change(&self, revision: i64) -> Option<&Change> {
-        usize::try_from(revision - 2)
-            .ok()
-            .and_then(|place| self.changes.get(place))
+        usize::try_from(revision - 2).ok().and_then(|place| self.changes.get(place))
     }
 
     /// What happened from one revision to another, both included.
@@ -103,9 +101,7 @@ impl Timeline {
 
     /// Whether history before `revision` may have been gone at a time.
     pub fn may_be_compacted(&self, revision: i64, at: u64) -> bool {
-        self.compactions
-            .iter()
-            .any(|compaction| compaction.revision > revision && compaction.call < at)
+        self.compactions.iter().any(|compaction| compaction.revision > revision && compaction.call < at)
     }
 }
 

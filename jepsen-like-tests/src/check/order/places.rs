@@ -85,14 +85,7 @@ impl Places {
         if !findings.is_empty() {
             return Err(findings);
         }
-        let mut places = Self {
-            of,
-            makers,
-            after,
-            newest: 1,
-            seen: HashMap::new(),
-            known_by: Vec::new(),
-        };
+        let mut places = Self { of, makers, after, newest: 1, seen: HashMap::new(), known_by: Vec::new() };
         places.collect_sightings(evidence);
         Ok(places)
     }
@@ -128,10 +121,7 @@ impl Places {
                 pairs.extend(prev_kv.clone().map(|pair| (EventKind::Put, pair)));
             }
         }
-        self.newest = first_seen
-            .last_key_value()
-            .map_or(1, |(revision, _)| *revision)
-            .max(1);
+        self.newest = first_seen.last_key_value().map_or(1, |(revision, _)| *revision).max(1);
         self.known_by = vec![u64::MAX; self.newest as usize + 2];
         for (revision, at) in first_seen {
             if let Ok(place) = usize::try_from(revision) {
@@ -172,11 +162,7 @@ fn place(operation: &Operation) -> Place {
         }
         _ => return Place::Nowhere,
     };
-    if changed {
-        Place::Made(revision)
-    } else {
-        Place::After(revision)
-    }
+    if changed { Place::Made(revision) } else { Place::After(revision) }
 }
 
 /// Returns whether `ops` are all serializable ranges, which a member serves from local state without a
@@ -213,11 +199,7 @@ fn pairs_of_range(keys_only: bool, response: &RangeResponse, see: &mut impl FnMu
 }
 
 fn pairs_in_txn(txn: &crate::history::Txn, response: &TxnResponse, see: &mut impl FnMut(&KeyValue)) {
-    let ops = if response.succeeded {
-        &txn.success
-    } else {
-        &txn.failure
-    };
+    let ops = if response.succeeded { &txn.success } else { &txn.failure };
     for (op, response) in ops.iter().zip(&response.responses) {
         match (op, response) {
             (TxnOp::Range(range), TxnOpResponse::Range(response)) => {

@@ -26,12 +26,8 @@ pub(super) fn check(evidence: &Evidence<'_>, places: &Places, timeline: &Timelin
 }
 
 fn placed<'a>(evidence: &'a Evidence<'_>, places: &Places, timeline: &Timeline) -> Vec<Placed<'a>> {
-    let by_id: HashMap<u64, usize> = evidence
-        .operations
-        .iter()
-        .enumerate()
-        .map(|(index, operation)| (operation.id, index))
-        .collect();
+    let by_id: HashMap<u64, usize> =
+        evidence.operations.iter().enumerate().map(|(index, operation)| (operation.id, index)).collect();
     let mut placed = Vec::new();
     let mut made = vec![None; evidence.operations.len()];
     for change in &timeline.changes {
@@ -42,11 +38,7 @@ fn placed<'a>(evidence: &'a Evidence<'_>, places: &Places, timeline: &Timeline) 
     for (index, operation) in evidence.operations.iter().enumerate() {
         let strict = !matches!(places.of[index], Place::Local(_));
         if let Some(order) = made[index].or_else(|| places.of[index].order()) {
-            placed.push(Placed {
-                order,
-                operation,
-                strict,
-            });
+            placed.push(Placed { order, operation, strict });
         }
     }
     placed.sort_by_key(|call| call.order);
@@ -68,10 +60,7 @@ fn not_before_called(placed: &[Placed<'_>]) -> Vec<String> {
             }
         }
         let strict = same.iter().filter(|call| call.strict).map(|call| call.operation);
-        latest = latest
-            .into_iter()
-            .chain(strict)
-            .max_by_key(|operation| operation.call);
+        latest = latest.into_iter().chain(strict).max_by_key(|operation| operation.call);
     }
     findings
 }
@@ -111,12 +100,7 @@ fn never_back_on_one_member(evidence: &Evidence<'_>, places: &Places) -> Vec<Str
         }
     }
     moments.sort_unstable();
-    let header = |index: usize| {
-        evidence.operations[index]
-            .response()
-            .expect("filtered above")
-            .header()
-    };
+    let header = |index: usize| evidence.operations[index].response().expect("filtered above").header();
     let mut members: HashMap<u64, Shown> = HashMap::new();
     let mut at_call: HashMap<usize, Shown> = HashMap::new();
     let mut findings = Vec::new();
@@ -126,10 +110,7 @@ fn never_back_on_one_member(evidence: &Evidence<'_>, places: &Places) -> Vec<Str
                 for (id, shown) in &mut members {
                     // Without its id, any member may be the one.
                     if member == 0 || *id == member {
-                        *shown = Shown {
-                            life: shown.life + 1,
-                            ..Shown::default()
-                        };
+                        *shown = Shown { life: shown.life + 1, ..Shown::default() };
                     }
                 }
             }
@@ -167,17 +148,13 @@ fn never_back_on_one_member(evidence: &Evidence<'_>, places: &Places) -> Vec<Str
 fn one_cluster(evidence: &Evidence<'_>) -> Vec<String> {
     let mut first: Option<(u64, &Operation)> = None;
     for operation in &evidence.operations {
-        let id = operation
-            .response()
-            .map_or(0, |response| response.header().cluster_id);
+        let id = operation.response().map_or(0, |response| response.header().cluster_id);
         match first {
             _ if id == 0 => {}
             None => first = Some((id, operation)),
             Some((cluster, first)) if cluster != id => {
                 let (one, other) = (describe(first), describe(operation));
-                return vec![format!(
-                    "{other} was answered by cluster {id:x}, {one} by cluster {cluster:x}"
-                )];
+                return vec![format!("{other} was answered by cluster {id:x}, {one} by cluster {cluster:x}")];
             }
             Some(_) => {}
         }

@@ -14,11 +14,7 @@ pub(super) fn compactions(operations: &[Operation]) -> Vec<Compaction> {
         };
         if !matches!(operation.outcome, Outcome::Failed { .. }) {
             let (call, ret) = (operation.call, operation.ret);
-            compactions.push(Compaction {
-                revision: compact.revision,
-                call,
-                ret,
-            });
+            compactions.push(Compaction { revision: compact.revision, call, ret });
         }
     }
     compactions
@@ -86,26 +82,12 @@ impl<'a> Done<'a> {
         }
         compactions.sort_by_key(|(revision, header, _)| (*header, *revision));
         let of = |at: fn(&Operation) -> u64| {
-            compactions
-                .iter()
-                .map(|(revision, _, operation)| (at(operation), *revision))
-                .collect()
+            compactions.iter().map(|(revision, _, operation)| (at(operation), *revision)).collect()
         };
         Self {
             returned: rising(of(|operation| operation.ret)),
-            by_header: rising(
-                compactions
-                    .iter()
-                    .map(|(revision, header, _)| (*header, *revision))
-                    .collect(),
-            ),
-            called: rising(
-                timeline
-                    .compactions
-                    .iter()
-                    .map(|done| (done.call, done.revision))
-                    .collect(),
-            ),
+            by_header: rising(compactions.iter().map(|(revision, header, _)| (*header, *revision)).collect()),
+            called: rising(timeline.compactions.iter().map(|done| (done.call, done.revision)).collect()),
             newest: rising(newest),
             compactions,
             timeline,
@@ -118,21 +100,13 @@ impl<'a> Done<'a> {
         let mut local = false;
         match &operation.request {
             Request::Range(range) => {
-                oldest = if range.revision > 0 {
-                    range.revision
-                } else {
-                    i64::MAX
-                };
+                oldest = if range.revision > 0 { range.revision } else { i64::MAX };
                 local = range.serializable;
             }
             Request::Txn(txn) => oldest_in_txn(txn, operation, &mut oldest),
             _ => {}
         }
-        let by_time = if local {
-            i64::MIN
-        } else {
-            before(&self.returned, operation.call)
-        };
+        let by_time = if local { i64::MIN } else { before(&self.returned, operation.call) };
         let compacted = by_time.max(before(&self.by_header, header));
         (oldest < compacted).then(|| format!("read revision {oldest} after compaction at {compacted}"))
     }
@@ -160,11 +134,7 @@ impl<'a> Done<'a> {
             return (lowest > possible).then(|| "nothing that high was ever compacted".to_owned());
         }
         if says(Rejected::FutureRevision) {
-            let reached = if is_local(&operation.request) {
-                0
-            } else {
-                before(&self.newest, operation.call)
-            };
+            let reached = if is_local(&operation.request) { 0 } else { before(&self.newest, operation.call) };
             let highest = highest_revision(&operation.request);
             return (highest <= reached).then(|| format!("revision {reached} had been reached already"));
         }
@@ -203,11 +173,7 @@ fn compactions_rise(compactions: &[(i64, i64, &Operation)]) -> Vec<String> {
             continue;
         };
         if first >= second {
-            findings.push(format!(
-                "{} and {} cannot both have been done",
-                describe(one),
-                describe(other)
-            ));
+            findings.push(format!("{} and {} cannot both have been done", describe(one), describe(other)));
         }
     }
     findings
@@ -272,11 +238,7 @@ fn oldest_in_txn(txn: &crate::history::Txn, operation: &Operation, oldest: &mut 
     let Some(crate::history::Response::Txn(response)) = operation.response() else {
         return;
     };
-    let ops = if response.succeeded {
-        &txn.success
-    } else {
-        &txn.failure
-    };
+    let ops = if response.succeeded { &txn.success } else { &txn.failure };
     for op in ops {
         if let TxnOp::Range(range) = op
             && range.revision > 0

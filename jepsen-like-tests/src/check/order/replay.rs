@@ -79,11 +79,7 @@ pub(super) fn replay(evidence: &Evidence<'_>, places: &Places) -> Result<Replaye
                 choices.resize(place, 0);
                 choices.push(option);
                 let changed = way.changed + 1;
-                ways.push(Way {
-                    choices,
-                    changed,
-                    reached,
-                });
+                ways.push(Way { choices, changed, reached });
             }
         }
         if best.as_ref().is_none_or(|(furthest, _)| reached > *furthest) {
@@ -137,19 +133,12 @@ impl<'a> Attempt<'a> {
     fn new(evidence: &'a Evidence<'_>, places: &'a Places, choices: Choices) -> Self {
         let operations = &evidence.operations;
         let mut logged = HashMap::new();
-        for entry in evidence
-            .members
-            .iter()
-            .filter_map(|member| member.wal.as_ref())
-            .flatten()
-        {
+        for entry in evidence.members.iter().filter_map(|member| member.wal.as_ref()).flatten() {
             if let (Some(request), 2..) = (&entry.request, entry.revision) {
                 logged.entry(entry.revision).or_insert(request);
             }
         }
-        let open = (0..operations.len())
-            .filter(|index| operations[*index].is_unknown())
-            .collect();
+        let open = (0..operations.len()).filter(|index| operations[*index].is_unknown()).collect();
         Self {
             operations,
             places,
@@ -166,14 +155,8 @@ impl<'a> Attempt<'a> {
     }
 
     fn finish(self) -> Replayed {
-        let timeline = Timeline {
-            changes: self.changes,
-            compactions: Vec::new(),
-        };
-        Replayed {
-            timeline,
-            differences: self.differences,
-        }
+        let timeline = Timeline { changes: self.changes, compactions: Vec::new() };
+        Replayed { timeline, differences: self.differences }
     }
 
     fn differs(&mut self, revision: i64, text: String) {
@@ -206,17 +189,11 @@ impl<'a> Attempt<'a> {
         match self.model.apply(&operation.request) {
             Err(rejected) => {
                 let why = rejected.status().1;
-                self.differs(
-                    revision,
-                    format!("{} must have failed: {why}", describe(operation)),
-                );
+                self.differs(revision, format!("{} must have failed: {why}", describe(operation)));
                 self.stuck = true;
             }
             Ok(applied) if applied.events.is_empty() => {
-                self.differs(
-                    revision,
-                    format!("{} must have changed nothing", describe(operation)),
-                );
+                self.differs(revision, format!("{} must have changed nothing", describe(operation)));
                 self.stuck = true;
             }
             Ok(applied) => {
@@ -228,9 +205,7 @@ impl<'a> Attempt<'a> {
 
     fn compare(&mut self, revision: i64, index: usize, expected: &Response) {
         let operation = &self.operations[index];
-        let actual = operation
-            .response()
-            .expect("only acknowledged calls have a place");
+        let actual = operation.response().expect("only acknowledged calls have a place");
         if let Some(found) = compare::difference(&self.model, &operation.request, expected, actual) {
             self.differs(revision, format!("{}: {found}", describe(operation)));
         }
@@ -238,14 +213,7 @@ impl<'a> Attempt<'a> {
 
     fn record(&mut self, revision: i64, maker: Maker, events: Vec<Event>, guessed: bool) {
         let not_after = self.places.known_by[revision as usize];
-        self.changes.push(Change {
-            revision,
-            maker,
-            events,
-            not_before: 0,
-            not_after,
-            guessed,
-        });
+        self.changes.push(Change { revision, maker, events, not_before: 0, not_after, guessed });
     }
 
     /// A put on a lease that only an unknown grant can have made proves that grant.
@@ -275,10 +243,7 @@ impl<'a> Attempt<'a> {
         let mut fitting: Vec<(Candidate, Vec<Event>)> = Vec::new();
         for candidate in self.candidates(revision) {
             let request = self.request_of(candidate);
-            if fitting
-                .iter()
-                .any(|(other, _)| self.request_of(*other) == request)
-            {
+            if fitting.iter().any(|(other, _)| self.request_of(*other) == request) {
                 continue;
             }
             let Some(events) = self.try_out(candidate, revision) else {
@@ -347,10 +312,7 @@ impl<'a> Attempt<'a> {
     /// Leases that keys are attached to.
     fn holding(&self) -> Vec<i64> {
         let leases = self.model.leases.keys();
-        leases
-            .copied()
-            .filter(|lease| !self.model.attached(*lease).is_empty())
-            .collect()
+        leases.copied().filter(|lease| !self.model.attached(*lease).is_empty()).collect()
     }
 
     /// How unlikely it is that a candidate made a revision: least for acknowledged calls, which happened for
@@ -402,22 +364,16 @@ impl<'a> Attempt<'a> {
                 self.grant_what_it_needs(&request, self.places.known_by[revision as usize]);
             }
         }
-        self.model
-            .apply(&request)
-            .map_or_else(|_| Vec::new(), |applied| applied.events)
+        self.model.apply(&request).map_or_else(|_| Vec::new(), |applied| applied.events)
     }
 
     /// Why nobody can have made a revision, with the likeliest culprit.
     fn explain_orphan(&mut self, revision: i64) -> String {
         let seen = self.places.seen.get(&revision).cloned().unwrap_or_default();
-        let shown: Vec<String> = seen
-            .iter()
-            .map(|(kind, pair)| format!("{kind:?} {}={}", pair.key, pair.value))
-            .collect();
-        let mut text = format!(
-            "revision {revision} [{}] was made by no call that may have made it",
-            shown.join(", ")
-        );
+        let shown: Vec<String> =
+            seen.iter().map(|(kind, pair)| format!("{kind:?} {}={}", pair.key, pair.value)).collect();
+        let mut text =
+            format!("revision {revision} [{}] was made by no call that may have made it", shown.join(", "));
         let known_by = self.places.known_by[revision as usize];
         for (index, operation) in self.operations.iter().enumerate() {
             let fits = |(kind, pair): &(EventKind, _)| -> bool {
@@ -450,10 +406,7 @@ impl<'a> Attempt<'a> {
         };
         let made = self.changes.last().map(|change| change.maker);
         let (mut leases, reads): (Vec<usize>, Vec<usize>) = after.iter().partition(|index| {
-            matches!(
-                self.operations[**index].request,
-                Request::LeaseGrant(_) | Request::LeaseRevoke(_)
-            )
+            matches!(self.operations[**index].request, Request::LeaseGrant(_) | Request::LeaseRevoke(_))
         });
         leases.retain(|index| made != Some(Maker::Call(self.operations[*index].id)));
         while !leases.is_empty() {
@@ -462,10 +415,7 @@ impl<'a> Attempt<'a> {
             if leases.len() == before {
                 for index in leases {
                     let call = describe(&self.operations[index]);
-                    self.differs(
-                        revision,
-                        format!("{call}: its lease cannot have been in the state for it"),
-                    );
+                    self.differs(revision, format!("{call}: its lease cannot have been in the state for it"));
                 }
                 break;
             }
@@ -486,16 +436,10 @@ impl<'a> Attempt<'a> {
         match self.model.apply(&operation.request) {
             Err(rejected) => {
                 let why = rejected.status().1;
-                self.differs(
-                    revision,
-                    format!("{} must have failed: {why}", describe(operation)),
-                );
+                self.differs(revision, format!("{} must have failed: {why}", describe(operation)));
             }
             Ok(applied) if !applied.events.is_empty() => {
-                self.differs(
-                    revision,
-                    format!("{} must have changed something", describe(operation)),
-                );
+                self.differs(revision, format!("{} must have changed something", describe(operation)));
                 self.stuck = true;
             }
             Ok(applied) => self.compare(revision, index, &applied.response),
@@ -505,9 +449,7 @@ impl<'a> Attempt<'a> {
     /// Grants or revokes a lease without keys; false if that is not possible in the present state.
     fn settle_lease(&mut self, index: usize) -> bool {
         let operation = &self.operations[index];
-        let response = operation
-            .response()
-            .expect("only acknowledged calls have a place");
+        let response = operation.response().expect("only acknowledged calls have a place");
         match (&operation.request, response) {
             (Request::LeaseGrant(grant), Response::LeaseGrant(response)) => {
                 let chosen = if grant.id == 0 { response.id } else { grant.id };
@@ -518,10 +460,7 @@ impl<'a> Attempt<'a> {
                     }
                     self.model.leases.remove(&chosen);
                 }
-                let request = Request::LeaseGrant(LeaseGrant {
-                    id: chosen,
-                    ttl: grant.ttl,
-                });
+                let request = Request::LeaseGrant(LeaseGrant { id: chosen, ttl: grant.ttl });
                 let Ok(applied) = self.model.apply(&request) else {
                     return false;
                 };

@@ -10,10 +10,7 @@ pub(super) fn shows(events: &[Event], kind: EventKind, pair: &KeyValue) -> bool 
 }
 
 pub(super) fn may_change(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) | Request::LeaseRevoke(_)
-    )
+    matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) | Request::LeaseRevoke(_))
 }
 
 /// Whether a request can change `key` in this way at all, whatever the state.
@@ -23,11 +20,7 @@ pub(super) fn may_touch(request: &Request, kind: EventKind, key: &Blob) -> bool 
         Request::DeleteRange(delete) => {
             kind == EventKind::Delete && in_range(&delete.key, &delete.range_end, key)
         }
-        Request::Txn(txn) => txn
-            .success
-            .iter()
-            .chain(&txn.failure)
-            .any(|op| op_may_touch(op, kind, key)),
+        Request::Txn(txn) => txn.success.iter().chain(&txn.failure).any(|op| op_may_touch(op, kind, key)),
         Request::LeaseRevoke(_) => kind == EventKind::Delete,
         _ => false,
     }
@@ -40,11 +33,7 @@ pub(super) fn op_may_touch(op: &TxnOp, kind: EventKind, key: &Blob) -> bool {
         TxnOp::DeleteRange(delete) => {
             kind == EventKind::Delete && in_range(&delete.key, &delete.range_end, key)
         }
-        TxnOp::Txn(txn) => txn
-            .success
-            .iter()
-            .chain(&txn.failure)
-            .any(|op| op_may_touch(op, kind, key)),
+        TxnOp::Txn(txn) => txn.success.iter().chain(&txn.failure).any(|op| op_may_touch(op, kind, key)),
     }
 }
 
@@ -53,22 +42,14 @@ pub(super) fn writes(request: &Request, kind: EventKind, value: &Blob) -> bool {
     fn op_writes(op: &TxnOp, value: &Blob) -> bool {
         match op {
             TxnOp::Put(put) => put.value == *value,
-            TxnOp::Txn(txn) => txn
-                .success
-                .iter()
-                .chain(&txn.failure)
-                .any(|op| op_writes(op, value)),
+            TxnOp::Txn(txn) => txn.success.iter().chain(&txn.failure).any(|op| op_writes(op, value)),
             TxnOp::Range(_) | TxnOp::DeleteRange(_) => false,
         }
     }
     kind == EventKind::Delete
         || match request {
             Request::Put(put) => put.value == *value,
-            Request::Txn(txn) => txn
-                .success
-                .iter()
-                .chain(&txn.failure)
-                .any(|op| op_writes(op, value)),
+            Request::Txn(txn) => txn.success.iter().chain(&txn.failure).any(|op| op_writes(op, value)),
             _ => false,
         }
 }

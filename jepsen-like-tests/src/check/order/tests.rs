@@ -26,44 +26,18 @@ fn good() -> Script {
     script.ok(
         12,
         15,
-        Request::DeleteRange(DeleteRange {
-            key: "b".into(),
-            prev_kv,
-            ..DeleteRange::default()
-        }),
+        Request::DeleteRange(DeleteRange { key: "b".into(), prev_kv, ..DeleteRange::default() }),
     );
     script.ok(16, 18, Request::Range(everything()));
     script.unknown(17, put("c", "u1"));
     script.ok(20, 22, get("c"));
     script.lost(21, put("d", "u2"));
     let ops = vec![put_op("a", "4"), get_op("a"), put_op("e", "5")];
-    script.ok(
-        23,
-        25,
-        Request::Txn(Txn {
-            success: ops,
-            ..Txn::default()
-        }),
-    );
-    script.ok(
-        26,
-        27,
-        Request::Range(Range {
-            revision: 4,
-            ..everything()
-        }),
-    );
+    script.ok(23, 25, Request::Txn(Txn { success: ops, ..Txn::default() }));
+    script.ok(26, 27, Request::Range(Range { revision: 4, ..everything() }));
     script.ok(28, 30, compact(4));
-    let old = Request::Range(Range {
-        revision: 3,
-        ..everything()
-    });
-    script.failed(
-        31,
-        33,
-        old,
-        "etcdserver: mvcc: required revision has been compacted",
-    );
+    let old = Request::Range(Range { revision: 3, ..everything() });
+    script.failed(31, 33, old, "etcdserver: mvcc: required revision has been compacted");
     script.ok(34, 36, delete("x"));
     script
 }
@@ -76,46 +50,30 @@ fn range(script: &mut Script, id: usize) -> &mut crate::history::RangeResponse {
 }
 
 const REJECTED: &[Spoiler] = &[
-    ("stale value", "value is", |s| {
-        range(s, 1).kvs[0].value = "0".into()
-    }),
+    ("stale value", "value is", |s| range(s, 1).kvs[0].value = "0".into()),
     ("wrong version", "version is", |s| range(s, 1).kvs[0].version = 2),
-    ("wrong create revision", "create revision is", |s| {
-        range(s, 1).kvs[0].create_revision = 1
-    }),
+    ("wrong create revision", "create revision is", |s| range(s, 1).kvs[0].create_revision = 1),
     ("wrong lease", "lease is", |s| range(s, 1).kvs[0].lease = 7),
     ("wrong count", "count is", |s| range(s, 6).count = 3),
-    ("more where there is no more", "more is", |s| {
-        range(s, 6).more = true
-    }),
+    ("more where there is no more", "more is", |s| range(s, 6).more = true),
     ("a deleted key is read", "must be", |s| {
         let pair = s.model.pair_at(&blob("b"), 4).unwrap();
         range(s, 6).kvs.push(pair);
     }),
     ("the wrong branch was taken", "succeeded is", |s| {
-        let Response::Txn(response) = s.response(4) else {
-            unreachable!()
-        };
+        let Response::Txn(response) = s.response(4) else { unreachable!() };
         response.succeeded = true;
     }),
     ("wrong previous pair", "previous pair", |s| {
-        let Response::DeleteRange(response) = s.response(5) else {
-            unreachable!()
-        };
+        let Response::DeleteRange(response) = s.response(5) else { unreachable!() };
         response.prev_kvs[0].value = "9".into();
     }),
     ("wrong number of deleted keys", "deleted is", |s| {
-        let Response::DeleteRange(response) = s.response(5) else {
-            unreachable!()
-        };
+        let Response::DeleteRange(response) = s.response(5) else { unreachable!() };
         response.deleted = 2;
     }),
-    ("two calls made one revision", "made twice", |s| {
-        s.header(2).revision = 2
-    }),
-    ("a revision is left out", "was made by no call", |s| {
-        s.header(10).revision = 8
-    }),
+    ("two calls made one revision", "made twice", |s| s.header(2).revision = 2),
+    ("a revision is left out", "was made by no call", |s| s.header(10).revision = 8),
     ("a read from before a finished write", "stands after it", |s| {
         s.lines[1].outcome = s.lines[1].outcome.clone();
         let mut empty = range(s, 1).clone();
@@ -125,18 +83,11 @@ const REJECTED: &[Spoiler] = &[
     ("writes swapped in time", "stands after it", |s| {
         (s.lines[0].call, s.lines[0].ret) = (20 * MS, 21 * MS);
     }),
-    (
-        "an unknown write is seen before it was called",
-        "only later",
-        |s| {
-            (s.lines[7].call, s.lines[7].ret) = (24 * MS, 25 * MS);
-        },
-    ),
+    ("an unknown write is seen before it was called", "only later", |s| {
+        (s.lines[7].call, s.lines[7].ret) = (24 * MS, 25 * MS);
+    }),
     ("a rejected write happened", "rejected", |s| {
-        s.lines[7].outcome = Outcome::Failed {
-            code: 3,
-            text: "etcdserver: request is too large".into(),
-        };
+        s.lines[7].outcome = Outcome::Failed { code: 3, text: "etcdserver: request is too large".into() };
     }),
     ("an unknown write happened twice", "twice", |s| {
         let pair = s.model.apply(&put("c", "u1")).unwrap().events.remove(0).kv;
@@ -147,39 +98,20 @@ const REJECTED: &[Spoiler] = &[
         s.model.apply(&put("z", "?")).unwrap();
         s.ok(40, 41, get("z"));
     }),
-    (
-        "a read inside a transaction misses its own write",
-        "response 1",
-        |s| {
-            let Response::Txn(response) = s.response(10) else {
-                unreachable!()
-            };
-            let TxnOpResponse::Range(inner) = &mut response.responses[1] else {
-                unreachable!()
-            };
-            inner.kvs[0].value = "2".into();
-        },
-    ),
+    ("a read inside a transaction misses its own write", "response 1", |s| {
+        let Response::Txn(response) = s.response(10) else { unreachable!() };
+        let TxnOpResponse::Range(inner) = &mut response.responses[1] else { unreachable!() };
+        inner.kvs[0].value = "2".into();
+    }),
     ("wrong header inside a transaction", "header is", |s| {
-        let Response::Txn(response) = s.response(10) else {
-            unreachable!()
-        };
-        let TxnOpResponse::Range(inner) = &mut response.responses[1] else {
-            unreachable!()
-        };
+        let Response::Txn(response) = s.response(10) else { unreachable!() };
+        let TxnOpResponse::Range(inner) = &mut response.responses[1] else { unreachable!() };
         inner.header.revision = 6;
     }),
     ("a compacted revision is read", "after compaction", |s| {
         let revision = 3;
         let mut read = s.clone();
-        let id = read.ok(
-            31,
-            33,
-            Request::Range(Range {
-                revision,
-                ..everything()
-            }),
-        );
+        let id = read.ok(31, 33, Request::Range(Range { revision, ..everything() }));
         s.lines[13].outcome = read.lines[id].outcome.clone();
     }),
     ("compacted before any compaction", "ever compacted", |s| {
@@ -190,34 +122,19 @@ const REJECTED: &[Spoiler] = &[
         s.line(37, 38, line.request, line.outcome);
     }),
     ("future revision that was reached", "reached already", |s| {
-        let request = Request::Range(Range {
-            revision: 5,
-            ..everything()
-        });
-        s.failed(
-            40,
-            41,
-            request,
-            "etcdserver: mvcc: required revision is a future revision",
-        );
+        let request = Request::Range(Range { revision: 5, ..everything() });
+        s.failed(40, 41, request, "etcdserver: mvcc: required revision is a future revision");
     }),
     ("a good request is refused as bad", "nothing wrong", |s| {
         s.failed(40, 41, put("k", "v"), "etcdserver: key is not provided");
     }),
     ("a bad request is accepted", "must have failed", |s| {
         let header = header(7);
-        let response = Response::Range(crate::history::RangeResponse {
-            header,
-            ..Default::default()
-        });
+        let response = Response::Range(crate::history::RangeResponse { header, ..Default::default() });
         s.line(40, 41, get(""), Outcome::Ok(response));
     }),
     ("a key is missing that was there", "there all the time", |s| {
-        let put = Put {
-            key: "a".into(),
-            ignore_value: true,
-            ..Put::default()
-        };
+        let put = Put { key: "a".into(), ignore_value: true, ..Put::default() };
         s.failed(40, 41, Request::Put(put), "etcdserver: key not found");
     }),
     ("two clusters answer", "cluster", |s| s.header(6).cluster_id = 8),
@@ -225,23 +142,12 @@ const REJECTED: &[Spoiler] = &[
         let serializable = true;
         let mut model = s.model.clone();
         model.revision = 2;
-        let range = Range {
-            key: "a".into(),
-            serializable,
-            ..Range::default()
-        };
+        let range = Range { key: "a".into(), serializable, ..Range::default() };
         let mut response = model.range(&range, 2);
         response.header = header(2);
-        s.line(
-            40,
-            41,
-            Request::Range(range),
-            Outcome::Ok(Response::Range(response)),
-        );
+        s.line(40, 41, Request::Range(range), Outcome::Ok(Response::Range(response)));
     }),
-    ("one member goes back in term", "went back", |s| {
-        s.header(14).raft_term = 0
-    }),
+    ("one member goes back in term", "went back", |s| s.header(14).raft_term = 0),
 ];
 
 const ACCEPTED: &[Variation] = &[
@@ -253,40 +159,19 @@ const ACCEPTED: &[Variation] = &[
     ("a serializable read is late on another member", |s| {
         let mut model = s.model.clone();
         model.revision = 2;
-        let range = Range {
-            key: "a".into(),
-            serializable: true,
-            ..Range::default()
-        };
+        let range = Range { key: "a".into(), serializable: true, ..Range::default() };
         let mut response = model.range(&range, 2);
-        response.header = crate::history::Header {
-            member_id: 2,
-            ..header(2)
-        };
-        s.line(
-            40,
-            41,
-            Request::Range(range),
-            Outcome::Ok(Response::Range(response)),
-        );
+        response.header = crate::history::Header { member_id: 2, ..header(2) };
+        s.line(40, 41, Request::Range(range), Outcome::Ok(Response::Range(response)));
     }),
     ("a member may go back when it was restarted", |s| {
         s.restart(39, 1);
         let mut model = s.model.clone();
         model.revision = 2;
-        let range = Range {
-            key: "a".into(),
-            serializable: true,
-            ..Range::default()
-        };
+        let range = Range { key: "a".into(), serializable: true, ..Range::default() };
         let mut response = model.range(&range, 2);
         response.header = header(2);
-        s.line(
-            40,
-            41,
-            Request::Range(range),
-            Outcome::Ok(Response::Range(response)),
-        );
+        s.line(40, 41, Request::Range(range), Outcome::Ok(Response::Range(response)));
     }),
     ("an unknown delete is shown by nothing but the gap", |s| {
         s.unknown(40, delete("e"));
@@ -296,11 +181,7 @@ const ACCEPTED: &[Variation] = &[
     ("two unknown calls that could stand for each other", |s| {
         s.lost(
             40,
-            Request::DeleteRange(DeleteRange {
-                key: "a".into(),
-                range_end: "b".into(),
-                prev_kv: false,
-            }),
+            Request::DeleteRange(DeleteRange { key: "a".into(), range_end: "b".into(), prev_kv: false }),
         );
         s.unknown(40, delete("a"));
         s.ok(42, 43, get("a"));
@@ -309,26 +190,16 @@ const ACCEPTED: &[Variation] = &[
         // Both deletes fit revision 8 as far as `e` goes, but `a` is read afterwards.
         s.lost(
             40,
-            Request::DeleteRange(DeleteRange {
-                key: "a".into(),
-                range_end: "z".into(),
-                prev_kv: false,
-            }),
+            Request::DeleteRange(DeleteRange { key: "a".into(), range_end: "z".into(), prev_kv: false }),
         );
         s.unknown(40, delete("e"));
         s.ok(42, 43, get("e"));
         s.ok(44, 45, get("a"));
     }),
     ("ties may be sorted in any way", |s| {
-        let range = Range {
-            sort_order: SortOrder::Ascend,
-            sort_target: SortTarget::Version,
-            ..everything()
-        };
+        let range = Range { sort_order: SortOrder::Ascend, sort_target: SortTarget::Version, ..everything() };
         let id = s.ok(40, 41, Request::Range(range));
-        let Response::Range(response) = s.response(id) else {
-            unreachable!()
-        };
+        let Response::Range(response) = s.response(id) else { unreachable!() };
         response.kvs.swap(0, 1);
     }),
     ("the end of a lease makes a revision", |s| {
@@ -356,14 +227,11 @@ const ACCEPTED: &[Variation] = &[
     }),
     // Seed 4026839: the time has no parts of a millisecond, and the revoke was taken for one that came later
     // than its revision.
-    (
-        "a revoke is answered in the millisecond in which it is called",
-        |s| {
-            s.ok(40, 41, grant(5, 10));
-            s.ok(42, 43, put_leased("l1", "v", 5));
-            s.ok(44, 44, revoke(5));
-        },
-    ),
+    ("a revoke is answered in the millisecond in which it is called", |s| {
+        s.ok(40, 41, grant(5, 10));
+        s.ok(42, 43, put_leased("l1", "v", 5));
+        s.ok(44, 44, revoke(5));
+    }),
     ("an unknown grant is proved by a put", |s| {
         s.unknown(40, grant(5, 10));
         s.ok(42, 43, put_leased("l1", "v", 5));
@@ -371,31 +239,14 @@ const ACCEPTED: &[Variation] = &[
     ("a log dump tells which unknown call it was", |s| {
         s.unknown(40, delete("a"));
         s.lost(40, delete("e"));
-        let entry = WalEntry {
-            revision: 8,
-            request: Some(delete("a")),
-            ..WalEntry::default()
-        };
-        s.members = vec![MemberSummary {
-            wal: Some(vec![entry]),
-            ..MemberSummary::default()
-        }];
+        let entry = WalEntry { revision: 8, request: Some(delete("a")), ..WalEntry::default() };
+        s.members = vec![MemberSummary { wal: Some(vec![entry]), ..MemberSummary::default() }];
         s.ok(42, 43, put("f", "1"));
     }),
     ("a nested transaction", |s| {
-        let nested = Txn {
-            success: vec![put_op("n", "1"), get_op("n")],
-            ..Txn::default()
-        };
+        let nested = Txn { success: vec![put_op("n", "1"), get_op("n")], ..Txn::default() };
         let ops = vec![get_op("a"), TxnOp::Txn(nested), get_op("n")];
-        s.ok(
-            40,
-            41,
-            Request::Txn(Txn {
-                success: ops,
-                ..Txn::default()
-            }),
-        );
+        s.ok(40, 41, Request::Txn(Txn { success: ops, ..Txn::default() }));
     }),
 ];
 
@@ -455,11 +306,7 @@ fn an_unknown_grant_survives_the_tries_of_those_who_need_it() {
 #[test]
 fn an_early_wrong_choice_is_found_among_many_harmless_ones() {
     let between = |first: &str, end: &str| {
-        Request::DeleteRange(DeleteRange {
-            key: first.into(),
-            range_end: end.into(),
-            prev_kv: false,
-        })
+        Request::DeleteRange(DeleteRange { key: first.into(), range_end: end.into(), prev_kv: false })
     };
     for reads_at in [0, 10, 20] {
         let mut script = Script::default();
@@ -500,8 +347,5 @@ fn an_unknown_delete_that_took_long_explains_what_a_watcher_saw() {
     let (verdict, timeline) = super::check(&Evidence::new(&history, &script.members));
     assert_eq!(verdict, Verdict::Pass);
     let change = timeline.expect("it passed").change(3).cloned();
-    assert_eq!(
-        change.map(|change| change.maker),
-        Some(Maker::Call(delete as u64))
-    );
+    assert_eq!(change.map(|change| change.maker), Some(Maker::Call(delete as u64)));
 }

@@ -28,28 +28,13 @@ pub(super) fn expected<'a>(
 ) -> impl Iterator<Item = &'a Event> {
     let request = &watcher.request;
     let zero = Blob::from(&[0][..]);
-    let key = if request.key.is_empty() {
-        zero
-    } else {
-        request.key.clone()
-    };
+    let key = if request.key.is_empty() { zero } else { request.key.clone() };
     let last = last.min(timeline.revision());
-    let changes = if watcher.next > last {
-        &[]
-    } else {
-        timeline.between(watcher.next, last)
-    };
-    changes
-        .iter()
-        .flat_map(|change| &change.events)
-        .filter(move |event| {
-            let dropped = if event.kind == EventKind::Put {
-                request.no_put
-            } else {
-                request.no_delete
-            };
-            !dropped && in_range(&key, &request.range_end, &event.kv.key)
-        })
+    let changes = if watcher.next > last { &[] } else { timeline.between(watcher.next, last) };
+    changes.iter().flat_map(|change| &change.events).filter(move |event| {
+        let dropped = if event.kind == EventKind::Put { request.no_put } else { request.no_delete };
+        !dropped && in_range(&key, &request.range_end, &event.kv.key)
+    })
 }
 
 /// Reports which watch guarantee the events of one response violate.
@@ -62,20 +47,13 @@ pub(super) fn compare(
 ) -> Option<String> {
     for pair in events.windows(2) {
         if pair[0].kv.mod_revision > pair[1].kv.mod_revision {
-            return Some(format!(
-                "not ordered: {} comes before {}",
-                show(&pair[0]),
-                show(&pair[1])
-            ));
+            return Some(format!("not ordered: {} comes before {}", show(&pair[0]), show(&pair[1])));
         }
     }
     if let Some(event) = events.iter().find(|event| event.kv.mod_revision < watcher.next) {
         let start = watcher.request.start_revision;
-        let word = if event.kv.mod_revision < start {
-            "before its start"
-        } else {
-            "not unique or not ordered"
-        };
+        let word =
+            if event.kv.mod_revision < start { "before its start" } else { "not unique or not ordered" };
         return Some(format!("{word}: {}", show(event)));
     }
     let mut wanted = expected(timeline, watcher, last);
@@ -101,10 +79,7 @@ pub(super) fn compare(
                 });
             }
             (None, Some(event)) => {
-                return Some(format!(
-                    "not filtered, or not unique, or never happened: {}",
-                    show(event)
-                ));
+                return Some(format!("not filtered, or not unique, or never happened: {}", show(event)));
             }
         }
     }
@@ -118,17 +93,8 @@ fn previous(
     event: &Event,
     at: u64,
 ) -> Option<String> {
-    let wanted_pair = if watcher.request.prev_kv {
-        &wanted.prev_kv
-    } else {
-        &None
-    };
+    let wanted_pair = if watcher.request.prev_kv { &wanted.prev_kv } else { &None };
     let excused = event.prev_kv.is_none() && timeline.may_be_compacted(event.kv.mod_revision - 1, at);
-    (event.prev_kv != *wanted_pair && !excused).then(|| {
-        format!(
-            "pair before {} is {:?}, must be {wanted_pair:?}",
-            show(event),
-            event.prev_kv
-        )
-    })
+    (event.prev_kv != *wanted_pair && !excused)
+        .then(|| format!("pair before {} is {:?}, must be {wanted_pair:?}", show(event), event.prev_kv))
 }

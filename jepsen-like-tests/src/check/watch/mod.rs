@@ -99,8 +99,7 @@ fn examine(evidence: &Evidence<'_>, timeline: &Timeline, limits: &Limits) -> (Fi
 fn cutoff(evidence: &Evidence<'_>, limits: &Limits) -> Option<u64> {
     let end = evidence.history.records.iter().map(time_of).max()?;
     let healed = evidence.history.phase(Phase::Healed)?;
-    end.checked_sub(limits.last_event)
-        .filter(|cutoff| healed <= *cutoff)
+    end.checked_sub(limits.last_event).filter(|cutoff| healed <= *cutoff)
 }
 
 fn time_of(record: &Record) -> u64 {

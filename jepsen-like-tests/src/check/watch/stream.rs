@@ -92,13 +92,7 @@ impl<'a> Stream<'a> {
             StreamEvent::Closed { .. } => self.close(findings),
         }
         for watcher in self.watchers.values() {
-            bookmarks.insert(
-                watcher.name,
-                Bookmark {
-                    next: watcher.next,
-                    compacted: 0,
-                },
-            );
+            bookmarks.insert(watcher.name, Bookmark { next: watcher.next, compacted: 0 });
         }
     }
 
@@ -124,15 +118,8 @@ impl<'a> Stream<'a> {
         for watcher in self.watchers.values() {
             let wanted: Vec<&Event> = expected(self.timeline, watcher, i64::MAX).collect();
             let delivered = watcher.pieces.iter().zip(&wanted);
-            if let Some((event, _)) = delivered
-                .into_iter()
-                .find(|(event, wanted)| event.kv != wanted.kv)
-            {
-                let text = format!(
-                    "stream {}: pieces at the end hold a wrong {}",
-                    self.id,
-                    show(event)
-                );
+            if let Some((event, _)) = delivered.into_iter().find(|(event, wanted)| event.kv != wanted.kv) {
+                let text = format!("stream {}: pieces at the end hold a wrong {}", self.id, show(event));
                 findings.broken.push(text);
             }
         }
@@ -168,9 +155,9 @@ impl<'a> Stream<'a> {
 
     fn not_from_the_future(&self, at: u64, revision: i64, what: &str) -> Result<(), String> {
         match self.timeline.change(revision) {
-            Some(change) if change.not_before > at => Err(format!(
-                "{what} shows revision {revision} before anyone asked for it"
-            )),
+            Some(change) if change.not_before > at => {
+                Err(format!("{what} shows revision {revision} before anyone asked for it"))
+            }
             None if revision > 1 => Err(format!("{what} shows revision {revision}, which never was")),
             _ => Ok(()),
         }
@@ -188,24 +175,16 @@ impl<'a> Stream<'a> {
         }
         let id = response.watch_id;
         if request.watch_id != 0 && request.watch_id != id {
-            return Err(format!(
-                "watcher {name} asked for id {} and got {id}",
-                request.watch_id
-            ));
+            return Err(format!("watcher {name} asked for id {} and got {id}", request.watch_id));
         }
         if self.watchers.contains_key(&id) {
             return Err(format!("watcher {name} got id {id}, which is in use"));
         }
         if is_bad(&request) {
-            return Err(format!(
-                "watcher {name} was created although its request is not allowed"
-            ));
+            return Err(format!("watcher {name} was created although its request is not allowed"));
         }
-        let next = if request.start_revision > 0 {
-            request.start_revision
-        } else {
-            response.header.revision + 1
-        };
+        let next =
+            if request.start_revision > 0 { request.start_revision } else { response.header.revision + 1 };
         let watcher = Watcher {
             earliest: now.filter(|_| request.start_revision == 0).unwrap_or(next),
             name,
@@ -223,18 +202,12 @@ impl<'a> Stream<'a> {
         let taken = request.watch_id != 0 && self.watchers.contains_key(&request.watch_id);
         let by_auth = response.cancel_reason.starts_with("rpc error: code = ");
         if response.watch_id != -1 {
-            return Err(format!(
-                "watcher {name} was refused with id {}",
-                response.watch_id
-            ));
+            return Err(format!("watcher {name} was refused with id {}", response.watch_id));
         }
         if is_bad(request) || taken || by_auth {
             return Ok(());
         }
-        Err(format!(
-            "watcher {name} was refused without reason: {:?}",
-            response.cancel_reason
-        ))
+        Err(format!("watcher {name} was refused without reason: {:?}", response.cancel_reason))
     }
 
     fn canceled(
@@ -256,13 +229,7 @@ impl<'a> Stream<'a> {
             let by_auth = response.cancel_reason.starts_with("rpc error: code = ");
             if watcher.cancel_asked {
                 // Whatever it will miss from here on is what its client wanted to miss.
-                bookmarks.insert(
-                    name,
-                    Bookmark {
-                        next: i64::MAX,
-                        compacted,
-                    },
-                );
+                bookmarks.insert(name, Bookmark { next: i64::MAX, compacted });
             } else if !by_auth {
                 return Err(format!(
                     "watcher {name} was canceled for no reason: {:?}",
@@ -278,15 +245,10 @@ impl<'a> Stream<'a> {
             ));
         }
         let known = self.timeline.compactions.iter();
-        if known
-            .into_iter()
-            .any(|done| done.revision == compacted && done.call < at)
-        {
+        if known.into_iter().any(|done| done.revision == compacted && done.call < at) {
             return Ok(());
         }
-        Err(format!(
-            "watcher {name} was canceled by a compaction at {compacted} that nobody asked for"
-        ))
+        Err(format!("watcher {name} was canceled by a compaction at {compacted} that nobody asked for"))
     }
 
     fn progress(&mut self, response: &WatchResponse) -> Result<(), String> {
@@ -310,10 +272,7 @@ impl<'a> Stream<'a> {
                 continue;
             }
             if response.watch_id != -1 && !watcher.request.progress_notify {
-                return Err(format!(
-                    "progress for watcher {} that did not want it",
-                    watcher.name
-                ));
+                return Err(format!("progress for watcher {} that did not want it", watcher.name));
             }
             if watcher.request.start_revision > revision {
                 let start = watcher.request.start_revision;
@@ -323,11 +282,8 @@ impl<'a> Stream<'a> {
                 ));
             }
             if let Some(event) = expected(self.timeline, watcher, revision).next() {
-                let text = format!(
-                    "progress {revision} for watcher {} overtakes {}",
-                    watcher.name,
-                    show(event)
-                );
+                let text =
+                    format!("progress {revision} for watcher {} overtakes {}", watcher.name, show(event));
                 return Err(text);
             }
             watcher.next = watcher.next.max(revision + 1);
@@ -342,26 +298,17 @@ impl<'a> Stream<'a> {
             return Err(format!("events for unknown watcher id {}", response.watch_id));
         };
         if response.fragment && !watcher.request.fragment {
-            return Err(format!(
-                "a fragment for watcher {} that did not want any",
-                watcher.name
-            ));
+            return Err(format!("a fragment for watcher {} that did not want any", watcher.name));
         }
         watcher.pieces.extend(response.events.iter().cloned());
         if response.fragment {
             return Ok(());
         }
         let events = std::mem::take(&mut watcher.pieces);
-        let last = events
-            .iter()
-            .map(|event| event.kv.mod_revision)
-            .max()
-            .unwrap_or(0);
+        let last = events.iter().map(|event| event.kv.mod_revision).max().unwrap_or(0);
         if response.header.revision < last {
             let shown = response.header.revision;
-            return Err(format!(
-                "header revision {shown} is older than event revision {last}"
-            ));
+            return Err(format!("header revision {shown} is older than event revision {last}"));
         }
         let oldest = events.iter().map(|event| event.kv.mod_revision).min();
         if let Some(oldest) = oldest.filter(|oldest| *oldest >= watcher.earliest) {
@@ -373,19 +320,15 @@ impl<'a> Stream<'a> {
         watcher.next = watcher.next.max(last + 1);
         let (name, header) = (watcher.name, response.header.revision);
         let overtaken = expected(timeline, watcher, header).next();
-        let early_header = overtaken
-            .filter(|_| !self.limits.allows_early_headers)
-            .map(|event| {
-                let text = format!("not bookmarkable: header {header} overtakes {}", show(event));
-                (text, event.kv.mod_revision)
-            });
+        let early_header = overtaken.filter(|_| !self.limits.allows_early_headers).map(|event| {
+            let text = format!("not bookmarkable: header {header} overtakes {}", show(event));
+            (text, event.kv.mod_revision)
+        });
         self.not_from_the_future(at, last, "an event")?;
         if let Some((difference, last)) = difference.map(|text| (text, last)).or(early_header) {
             let text = format!("watcher {name} (next revision {first}): {difference}");
             if timeline.between(first, last).iter().any(|change| change.guessed) {
-                findings
-                    .doubtful
-                    .push(format!("{text} (but what happened there is a guess)"));
+                findings.doubtful.push(format!("{text} (but what happened there is a guess)"));
             } else {
                 return Err(text);
             }

@@ -42,10 +42,7 @@ pub fn check(evidence: &Evidence<'_>, known: Option<&Timeline>, limits: &Limits)
             Found::Linearizable => {}
             Found::Undecided => undecided.push(format!("key {key}: undecided ({})", history.size())),
             Found::Illegal { taken, stuck } => {
-                let stuck = history
-                    .operations
-                    .get(stuck)
-                    .map(|index| describe(&evidence.operations[*index]));
+                let stuck = history.operations.get(stuck).map(|index| describe(&evidence.operations[*index]));
                 findings.push(format!(
                     "key {key} is not linearizable: {taken} of {} calls have an order, but no order explains {}",
                     history.spans.len(),
@@ -76,10 +73,7 @@ fn fates(timeline: &Timeline) -> Option<HashMap<u64, &Change>> {
 
 /// From when to when `change` can have happened to `key`; none if it left that key as it was.
 fn span_of(change: &Change, key: &Blob) -> Option<Span> {
-    let span = Span {
-        call: change.not_before.min(change.not_after),
-        ret: change.not_after,
-    };
+    let span = Span { call: change.not_before.min(change.not_after), ret: change.not_after };
     let mut events = change.events.iter();
     events.any(|event| event.kv.key == *key).then_some(span)
 }
@@ -103,10 +97,7 @@ fn decide(
         if operation.is_unknown() {
             fates.get(&operation.id).and_then(|change| span_of(change, key))
         } else {
-            Some(Span {
-                call: operation.call,
-                ret: operation.ret,
-            })
+            Some(Span { call: operation.call, ret: operation.ret })
         }
     });
     search(history, &history.spans, limits.search_steps)

@@ -17,11 +17,7 @@ const MOST_WAYS: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     /// It saw the key like this.
-    Read {
-        live: bool,
-        value: Option<u32>,
-        version: Option<i64>,
-    },
+    Read { live: bool, value: Option<u32>, version: Option<i64> },
     /// It wrote a value (`None`: kept the one there); `token` stands for its revision.
     Put { value: Option<u32>, token: i64 },
     /// It deleted the key, if it was there.
@@ -80,37 +76,25 @@ impl Sequential for KeyHistory {
 
     fn step(&self, state: &Option<Live>, call: usize, way: usize) -> Option<Option<Live>> {
         let way = &self.ways[call][way];
-        way.guards
-            .iter()
-            .all(|guard| self.allows(guard, state))
-            .then_some(())?;
-        way.steps
-            .iter()
-            .try_fold(*state, |state, step| self.take(step, state))
+        way.guards.iter().all(|guard| self.allows(guard, state)).then_some(())?;
+        way.steps.iter().try_fold(*state, |state, step| self.take(step, state))
     }
 }
 
 impl KeyHistory {
     fn allows(&self, guard: &Guard, state: &Option<Live>) -> bool {
         match guard {
-            Guard::All(compares) => compares
-                .iter()
-                .all(|compare| self.holds(compare, state) != Some(false)),
-            Guard::NotAll(compares) => compares
-                .iter()
-                .any(|compare| self.holds(compare, state) != Some(true)),
+            Guard::All(compares) => compares.iter().all(|compare| self.holds(compare, state) != Some(false)),
+            Guard::NotAll(compares) => {
+                compares.iter().any(|compare| self.holds(compare, state) != Some(true))
+            }
         }
     }
 
     /// Whether a compare holds; nothing if that hangs on a revision nobody knows.
     fn holds(&self, compare: &Compare, state: &Option<Live>) -> Option<bool> {
         let revision = |token: i64, operand: i64| (token >= 0).then(|| token.cmp(&operand));
-        let live = state.unwrap_or(Live {
-            value: 0,
-            version: 0,
-            created: 0,
-            modified: 0,
-        });
+        let live = state.unwrap_or(Live { value: 0, version: 0, created: 0, modified: 0 });
         let order = match &compare.target {
             CompareTarget::Value(_) if state.is_none() => return Some(false),
             CompareTarget::Value(operand) => self.values[live.value as usize].cmp(operand),
@@ -139,12 +123,7 @@ impl KeyHistory {
             Step::Put { value, token } => {
                 let (version, created) = state.map_or((0, token), |state| (state.version, state.created));
                 let value = value.or(state.map(|state| state.value)).unwrap_or(0);
-                Some(Some(Live {
-                    value,
-                    version: version + 1,
-                    created,
-                    modified: token,
-                }))
+                Some(Some(Live { value, version: version + 1, created, modified: token }))
             }
             Step::Delete => Some(None),
         }
@@ -191,9 +170,7 @@ pub(super) fn split(operations: &[Operation]) -> BTreeMap<Blob, KeyHistory> {
     for (index, operation) in operations.iter().enumerate() {
         projector.add(index, operation, &mut crowded);
     }
-    projector
-        .keys
-        .retain(|key, history| !crowded.contains(key) && !history.spans.is_empty());
+    projector.keys.retain(|key, history| !crowded.contains(key) && !history.spans.is_empty());
     projector.keys
 }
 
@@ -251,10 +228,7 @@ impl Projector {
                 continue;
             }
             let history = self.keys.get_mut(&key).expect("touched keys are judged keys");
-            history.spans.push(Span {
-                call: operation.call,
-                ret: operation.ret,
-            });
+            history.spans.push(Span { call: operation.call, ret: operation.ret });
             history.operations.push(index);
             history.ways.push(ways);
         }
@@ -295,14 +269,8 @@ impl Projector {
     }
 
     fn read(&mut self, key: &Blob, pair: Option<&KeyValue>, keys_only: bool) -> Step {
-        let value = pair
-            .filter(|_| !keys_only)
-            .map(|pair| self.value(key, &pair.value));
-        Step::Read {
-            live: pair.is_some(),
-            value,
-            version: pair.map(|pair| pair.version),
-        }
+        let value = pair.filter(|_| !keys_only).map(|pair| self.value(key, &pair.value));
+        Step::Read { live: pair.is_some(), value, version: pair.map(|pair| pair.version) }
     }
 
     /// The one way in which an acknowledged call took effect.
@@ -345,11 +313,7 @@ impl Projector {
         ];
         if range.count_only {
             if range.range_end.is_empty() {
-                way.steps.push(Step::Read {
-                    live: response.count > 0,
-                    value: None,
-                    version: None,
-                });
+                way.steps.push(Step::Read { live: response.count > 0, value: None, version: None });
             }
             return;
         }
@@ -370,17 +334,9 @@ impl Projector {
             way.steps.push(step);
         }
         if put.ignore_value || put.ignore_lease {
-            way.steps.push(Step::Read {
-                live: true,
-                value: None,
-                version: None,
-            });
+            way.steps.push(Step::Read { live: true, value: None, version: None });
         }
-        let value = if put.ignore_value {
-            None
-        } else {
-            Some(self.value(key, &put.value))
-        };
+        let value = if put.ignore_value { None } else { Some(self.value(key, &put.value)) };
         way.steps.push(Step::Put { value, token });
     }
 
@@ -400,11 +356,7 @@ impl Projector {
                 way.steps.push(step);
             }
             Some(response) if delete.range_end.is_empty() => {
-                way.steps.push(Step::Read {
-                    live: response.deleted > 0,
-                    value: None,
-                    version: None,
-                });
+                way.steps.push(Step::Read { live: response.deleted > 0, value: None, version: None });
             }
             _ => {}
         }
@@ -413,11 +365,7 @@ impl Projector {
 
     fn txn(&mut self, key: &Blob, txn: &Txn, response: &TxnResponse, token: i64, way: &mut Way) {
         way.guards.extend(guard(key, txn, response.succeeded));
-        let ops = if response.succeeded {
-            &txn.success
-        } else {
-            &txn.failure
-        };
+        let ops = if response.succeeded { &txn.success } else { &txn.failure };
         for (op, response) in ops.iter().zip(&response.responses) {
             match (op, response) {
                 (TxnOp::Range(range), TxnOpResponse::Range(response)) => {
@@ -457,13 +405,9 @@ impl Projector {
             for op in if succeeded { &txn.success } else { &txn.failure } {
                 match op {
                     TxnOp::Range(_) => {}
-                    TxnOp::Put(put) => branch
-                        .iter_mut()
-                        .for_each(|way| self.put(key, put, None, token, way)),
+                    TxnOp::Put(put) => branch.iter_mut().for_each(|way| self.put(key, put, None, token, way)),
                     TxnOp::DeleteRange(delete) => {
-                        branch
-                            .iter_mut()
-                            .for_each(|way| self.delete(key, delete, None, way));
+                        branch.iter_mut().for_each(|way| self.delete(key, delete, None, way));
                     }
                     TxnOp::Txn(txn) => self.unknown_txn(key, txn, token, &mut branch)?,
                 }
@@ -492,12 +436,7 @@ fn guard(key: &Blob, txn: &Txn, succeeded: bool) -> Option<Guard> {
 
 fn ranges_of<'a>(txn: &'a Txn, one: &'a Blob, ranges: &mut Vec<(&'a Blob, &'a Blob)>) {
     let exact = |compare: &&Compare| compare.range_end.is_empty();
-    ranges.extend(
-        txn.compare
-            .iter()
-            .filter(exact)
-            .map(|compare| (&compare.key, &compare.range_end)),
-    );
+    ranges.extend(txn.compare.iter().filter(exact).map(|compare| (&compare.key, &compare.range_end)));
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
             TxnOp::Range(range) => ranges.push((&range.key, &range.range_end)),

@@ -75,12 +75,7 @@ impl List {
             }
         }
         moments.sort_unstable();
-        let head = Entry {
-            call: usize::MAX,
-            is_return: true,
-            previous: 0,
-            next: 1,
-        };
+        let head = Entry { call: usize::MAX, is_return: true, previous: 0, next: 1 };
         let mut entries = vec![head];
         let mut returns = vec![0; spans.len()];
         for (_, is_return, call) in moments {
@@ -88,12 +83,7 @@ impl List {
             if is_return {
                 returns[call] = place;
             }
-            entries.push(Entry {
-                call,
-                is_return,
-                previous: place - 1,
-                next: place + 1,
-            });
+            entries.push(Entry { call, is_return, previous: place - 1, next: place + 1 });
         }
         let last = entries.len() - 1;
         entries[last].next = 0;
@@ -150,10 +140,7 @@ pub(super) fn search<M: Sequential>(model: &M, spans: &[Span], most_steps: u64) 
     let mut taken: Vec<Taken<M::State>> = Vec::new();
     let mut state = model.initial();
     let mut set = 0u128;
-    let mut deepest = Found::Illegal {
-        taken: 0,
-        stuck: usize::MAX,
-    };
+    let mut deepest = Found::Illegal { taken: 0, stuck: usize::MAX };
     // Where the search stands: an entry, whether open calls are being tried, and the next way of that call.
     let (mut place, mut open, mut way) = (list.entries[0].next, false, 0);
     let mut steps = 0;
@@ -173,12 +160,7 @@ pub(super) fn search<M: Sequential>(model: &M, spans: &[Span], most_steps: u64) 
                     continue;
                 };
                 let before = std::mem::replace(&mut state, next);
-                taken.push(Taken {
-                    entry: place,
-                    open,
-                    way,
-                    before,
-                });
+                taken.push(Taken { entry: place, open, way, before });
                 set ^= word(entry.call);
                 left -= usize::from(!is_open);
                 list.lift(place);

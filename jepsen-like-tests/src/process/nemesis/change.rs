@@ -41,22 +41,17 @@ impl Nemesis {
         let detail = match change {
             Change::Join(member, upset) => self.join(id, member, leader, upset).await?,
             Change::Remove(member) => {
-                self.remove(member, self.next_after(member), leader, Upset::None)
-                    .await?
+                self.remove(member, self.next_after(member), leader, Upset::None).await?
             }
             Change::RemoveLeader => self.remove(leader, follower, leader, Upset::None).await?,
             Change::RemoveFollower(upset) => {
-                self.remove(self.next_after(follower), follower, leader, upset)
-                    .await?
+                self.remove(self.next_after(follower), follower, leader, upset).await?
             }
             Change::LoseEntry => self.lose_entry(id).await?,
             Change::Downgrade => self.downgrade(follower).await?,
         };
         let (leader, members) = (self.settled_leader().await?, self.cluster.present());
-        Ok(Effect {
-            took: true,
-            detail: format!("{detail}; {leader} leads {members:?}"),
-        })
+        Ok(Effect { took: true, detail: format!("{detail}; {leader} leads {members:?}") })
     }
 
     /// Waits until all present members serve and list exactly each other, and returns the leader.
@@ -66,20 +61,12 @@ impl Nemesis {
         let mut expected: Vec<u64> = present.iter().map(|member| self.id(*member)).collect();
         expected.sort_unstable();
         for member in present {
-            let listed = until("a member list", || async {
-                Ok(self.cluster.admin(member).members().await?)
-            })
-            .await?;
+            let listed =
+                until("a member list", || async { Ok(self.cluster.admin(member).members().await?) }).await?;
             let listed: Vec<u64> = listed.iter().map(|member| member.id).collect();
-            ensure!(
-                listed == expected,
-                "member {member} lists {listed:x?}, not {expected:x?}"
-            );
+            ensure!(listed == expected, "member {member} lists {listed:x?}, not {expected:x?}");
         }
-        until("a leader", || async {
-            self.cluster.leader().await.context("none")
-        })
-        .await
+        until("a leader", || async { self.cluster.leader().await.context("none") }).await
     }
 
     /// Runs `request`, and upsets the leader concurrently. A killed leader is left down.
@@ -114,11 +101,7 @@ impl Nemesis {
         let admin = self.cluster.admin(self.next_after(leader));
         let urls = vec![format!("http://{}", self.cluster.address(member))];
         let addition = until("the addition", || async {
-            let listed = admin
-                .members()
-                .await?
-                .into_iter()
-                .find(|listed| listed.peer_ur_ls == urls);
+            let listed = admin.members().await?.into_iter().find(|listed| listed.peer_ur_ls == urls);
             match listed {
                 Some(added) => Ok(added.id),
                 None => Ok(admin.add_member(urls.clone(), false).await?),
@@ -136,20 +119,13 @@ impl Nemesis {
         self.heal()?;
         until("the promotion", || async {
             let promoted = format!("\"promoted-member-id\":\"{added:x}\"");
-            let mut logs = self
-                .cluster
-                .present()
-                .into_iter()
-                .map(|member| self.log_of(member));
+            let mut logs = self.cluster.present().into_iter().map(|member| self.log_of(member));
             ensure!(logs.any(|log| log.contains(&promoted)), "no member has logged it");
             Ok(())
         })
         .await?;
-        let way = if self.log_of(member).contains("received database snapshot") {
-            "a snapshot"
-        } else {
-            "the log"
-        };
+        let way =
+            if self.log_of(member).contains("received database snapshot") { "a snapshot" } else { "the log" };
         Ok(format!("{added:x} caught up from {way}"))
     }
 
@@ -157,22 +133,13 @@ impl Nemesis {
     /// have caught up by then.
     async fn kill_joiner(&self, id: u64, member: usize) -> Result<()> {
         let barriers = match self.cluster.network() {
-            Some(_) => {
-                self.raise(id, vec![(member, self.black_hole(Direction::In))])
-                    .await?
-            }
+            Some(_) => self.raise(id, vec![(member, self.black_hole(Direction::In))]).await?,
             None => Vec::new(),
         };
         self.up(member)?;
         until("the joiner's first progress report", || async {
             let log = self.log_of(member);
-            ensure!(
-                CATCHING_UP
-                    .iter()
-                    .chain([&CAUGHT_UP])
-                    .any(|text| log.contains(text)),
-                "none"
-            );
+            ensure!(CATCHING_UP.iter().chain([&CAUGHT_UP]).any(|text| log.contains(text)), "none");
             Ok(())
         })
         .await?;
@@ -186,11 +153,7 @@ impl Nemesis {
 
     /// Returns the rules that drop a member's large packets from or to its peers.
     fn black_hole(&self, direction: Direction) -> Vec<Rule> {
-        let rule = |peer| Rule {
-            direction,
-            other: self.ipv4(peer),
-            fate: Fate::DropAbove(BLACK_HOLE_BYTES),
-        };
+        let rule = |peer| Rule { direction, other: self.ipv4(peer), fate: Fate::DropAbove(BLACK_HOLE_BYTES) };
         self.cluster.present().into_iter().map(rule).collect()
     }
 
@@ -218,12 +181,8 @@ impl Nemesis {
         for attempt in 1..=LOSE_ATTEMPTS {
             let leader = self.settled_leader().await?;
             // Loopback ports in the leader's own namespace, where nothing listens.
-            let urls: Vec<String> = (20_000..20_150)
-                .map(|port| format!("http://127.0.0.1:{port}"))
-                .collect();
-            let holes = self
-                .raise(id, vec![(leader, self.black_hole(Direction::Out))])
-                .await?;
+            let urls: Vec<String> = (20_000..20_150).map(|port| format!("http://127.0.0.1:{port}")).collect();
+            let holes = self.raise(id, vec![(leader, self.black_hole(Direction::Out))]).await?;
             let admin = self.cluster.admin(leader);
             let appended = until("the entry", || self.wal_holds(leader, &urls[0]));
             // Dropping the request cancels it. Otherwise its member would send it to the next leader.
@@ -235,16 +194,11 @@ impl Nemesis {
             }
             drop(admin);
             // The addition may be appended until the leader is deposed, so every attempt deposes it.
-            let cut = self
-                .raise(id + (1 << 32), vec![(leader, both(None, Fate::Drop))])
-                .await?;
+            let cut = self.raise(id + (1 << 32), vec![(leader, both(None, Fate::Drop))]).await?;
             let successor = self.cluster.admin(self.next_after(leader));
             until("a new leader", || async {
                 let known = successor.status().await?.leader;
-                ensure!(
-                    ![0, self.id(leader)].contains(&known) && successor.is_healthy().await,
-                    "none"
-                );
+                ensure!(![0, self.id(leader)].contains(&known) && successor.is_healthy().await, "none");
                 Ok(())
             })
             .await?;
@@ -261,8 +215,7 @@ impl Nemesis {
     /// Succeeds if a WAL segment of the running member contains `text`.
     async fn wal_holds(&self, member: usize, text: &str) -> Result<()> {
         let mut grep = Command::new("grep");
-        grep.args(["-rqF", text])
-            .arg(self.cluster.data(member).join("member/wal"));
+        grep.args(["-rqF", text]).arg(self.cluster.data(member).join("member/wal"));
         let status = blocking(move || Ok(grep.status()?)).await?;
         ensure!(status.success(), "grep: {status}");
         Ok(())

@@ -82,21 +82,10 @@ impl SimBucket {
             let is_down = store.down.contains(&self.client) || store.down.contains(&(self.client.0, 0));
             let fails = store.random.below(2000) < store.failure_rate;
             let latency = Duration::from_millis(store.random.below(LATENCY_MS / 2));
-            (
-                if fails && store.random.chance(1, 8) {
-                    HANG
-                } else {
-                    latency
-                },
-                fails || is_down,
-            )
+            (if fails && store.random.chance(1, 8) { HANG } else { latency }, fails || is_down)
         };
         sleep(delay).await;
-        if fails {
-            Err(io::Error::other("injected"))
-        } else {
-            Ok(())
-        }
+        if fails { Err(io::Error::other("injected")) } else { Ok(()) }
     }
 }
 
@@ -104,10 +93,8 @@ impl Bucket for SimBucket {
     fn list<'a>(&'a self, directory: &'a str) -> BoxStream<'a, io::Result<(String, u64)>> {
         let page = move |after: String| async move {
             let read = |store: &mut Store| {
-                let later = store
-                    .files
-                    .range(format!("{after}\0")..)
-                    .filter(|(name, _)| name.starts_with(directory));
+                let later =
+                    store.files.range(format!("{after}\0")..).filter(|(name, _)| name.starts_with(directory));
                 let sizes = later.map(|(name, (content, _))| (name.clone(), content.len() as u64));
                 sizes.take(PAGE_NAMES).collect::<Vec<_>>()
             };
@@ -124,27 +111,17 @@ impl Bucket for SimBucket {
 
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Bytes>> {
         let read = move |store: &mut Store| {
-            Some(
-                store
-                    .files
-                    .get(name)?
-                    .0
-                    .slice(range.start as usize..range.end as usize),
-            )
+            Some(store.files.get(name)?.0.slice(range.start as usize..range.end as usize))
         };
         Box::pin(async move { self.request(read).await?.ok_or(io::ErrorKind::NotFound.into()) })
     }
 
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(self.request(move |store| {
-            let old = store
-                .files
-                .insert(name.to_owned(), (content.clone(), self.client.0));
+            let old = store.files.insert(name.to_owned(), (content.clone(), self.client.0));
             // Two members' snapshots of one state can differ in their dead rows.
             if old.is_some_and(|(old, _)| old != content) && name.contains("/log/") {
-                store
-                    .violation
-                    .get_or_insert(format!("{name} was overwritten with other content"));
+                store.violation.get_or_insert(format!("{name} was overwritten with other content"));
             }
         }))
     }
@@ -154,10 +131,7 @@ impl Bucket for SimBucket {
         name: &'a str,
         parts: BoxStream<'a, io::Result<Bytes>>,
     ) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async move {
-            self.put(name, parts.try_collect::<Vec<_>>().await?.concat().into())
-                .await
-        })
+        Box::pin(async move { self.put(name, parts.try_collect::<Vec<_>>().await?.concat().into()).await })
     }
 
     fn delete(&self, names: Vec<String>) -> BoxFuture<'_, io::Result<()>> {
@@ -167,10 +141,8 @@ impl Bucket for SimBucket {
                     return;
                 };
                 store.deleted += 1;
-                let index = name
-                    .rsplit('/')
-                    .next()
-                    .and_then(|file| file.split('-').next()?.parse::<u64>().ok());
+                let index =
+                    name.rsplit('/').next().and_then(|file| file.split('-').next()?.parse::<u64>().ok());
                 if writer != self.client.0 && index > Some(store.shared_index) {
                     store.violation.get_or_insert(format!(
                         "cluster {} deleted {name} of cluster {writer}",

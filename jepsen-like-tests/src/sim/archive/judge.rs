@@ -16,9 +16,7 @@ pub(super) type Files = BTreeMap<String, (Bytes, usize)>;
 /// Lists `files` without faults.
 pub(super) async fn list(files: Files) -> Listed {
     let bucket = SimBucket::new(Random::new(0), files);
-    Listed::of(Arc::new(bucket))
-        .await
-        .expect("the copy has no faults")
+    Listed::of(Arc::new(bucket)).await.expect("the copy has no faults")
 }
 
 /// Exports both ends and a sample of each range that is offered, and compares each result with the `models`.
@@ -28,27 +26,17 @@ pub(super) async fn exports(listed: &Listed, models: &[Model], random: &mut Rand
     let read =
         |snapshot: Result<Vec<u8>, String>| Exported::of(&snapshot?).map_err(|error| error.to_string());
     for offer in &offers {
-        let Offer {
-            id, times, revisions, ..
-        } = offer;
+        let Offer { id, times, revisions, .. } = offer;
         // The times of entries are those at which the state changes.
-        let entries = models
-            .iter()
-            .flat_map(|model| &model.entries)
-            .map(|(_, entry)| entry.time_ms);
+        let entries = models.iter().flat_map(|model| &model.entries).map(|(_, entry)| entry.time_ms);
         let changes: Vec<_> = entries.filter(|time| times.contains(time)).collect();
         let change = (!changes.is_empty()).then(|| changes[random.place(changes.len())]);
         let any = times.start + random.below((times.end - times.start).max(1));
         let sample = [times.start, times.end.saturating_sub(1), any].into_iter();
-        for time in sample
-            .chain(change)
-            .chain(change.map(|time| time - 1))
-            .filter(|time| times.contains(time))
+        for time in
+            sample.chain(change).chain(change.map(|time| time - 1)).filter(|time| times.contains(time))
         {
-            let fits = offers
-                .iter()
-                .filter(|other| other.id == *id && other.times.contains(&time))
-                .count();
+            let fits = offers.iter().filter(|other| other.id == *id && other.times.contains(&time)).count();
             match read(listed.export_time(id, time).await) {
                 Ok(exported)
                     if fits == 1 && models.iter().any(|model| model.has_state_at(time, &exported)) =>
@@ -88,9 +76,7 @@ pub(super) fn retention(earlier: &[Offer], later: &[Offer], retention_ms: u64) -
         let end = same().map(|other| other.times.end).max().unwrap_or(0);
         let oldest = offer.times.start.max(end.saturating_sub(retention_ms));
         if offer.times.contains(&oldest) && !same().any(|other| other.times.contains(&oldest)) {
-            return Err(format!(
-                "time {oldest} of {offer:?} was pruned, leaving {later:?}"
-            ));
+            return Err(format!("time {oldest} of {offer:?} was pruned, leaving {later:?}"));
         }
     }
     Ok(())

@@ -164,11 +164,7 @@ impl Archiving {
         store: Arc<OnceLock<StoreReader>>,
     ) -> Arc<dyn Observer> {
         let entries = self.entries.clone();
-        Arc::new(EntryObserver {
-            inner,
-            store,
-            entries,
-        })
+        Arc::new(EntryObserver { inner, store, entries })
     }
 
     fn file(&self, member: u64) -> Arc<Mutex<Vec<u8>>> {
@@ -221,13 +217,8 @@ impl World {
         let (plan, trace) = (self.scenario.plan(number), Trace::new(false));
         let network = SimNetwork::new(chance(plan.seed, "network").number(), plan.links, trace.clone());
         let is_short = !self.scenario.is_mild && chance(plan.seed, "queue").chance(1, 2);
-        let cluster = Cluster::new(
-            plan,
-            network,
-            Invariants::new(trace.clone()),
-            Recorder::new(trace.clone()),
-            trace,
-        );
+        let cluster =
+            Cluster::new(plan, network, Invariants::new(trace.clone()), Recorder::new(trace.clone()), trace);
         cluster.inner.archiving.get_or_init(|| Archiving {
             bucket: self.bucket.clone(),
             number,
@@ -249,11 +240,7 @@ impl World {
         for number in 0..plan.clients {
             load.spawn(Client::new(cluster.clone(), plan, number as u32).run());
         }
-        load.spawn(nemesis::run(
-            cluster.clone(),
-            plan.clone(),
-            nemesis::Counts::default(),
-        ));
+        load.spawn(nemesis::run(cluster.clone(), plan.clone(), nemesis::Counts::default()));
         load.spawn(disturb(cluster.clone(), self.scenario));
     }
 
@@ -277,10 +264,7 @@ impl World {
         sleep(Duration::from_millis([0, 300, 15_000][random.place(3)])).await;
         if second == Second::Rollback {
             first.1.abort_all();
-            first
-                .0
-                .members()
-                .for_each(|member| first.0.set_tenure(member, Tenure::Absent));
+            first.0.members().for_each(|member| first.0.set_tenure(member, Tenure::Absent));
         }
         self.start(&copy);
     }
@@ -294,23 +278,15 @@ impl World {
         let (began, mut state) = (Instant::now(), String::from("no leader"));
         while began.elapsed() < RECOVERY {
             sleep(Duration::from_secs(3)).await;
-            let store = cluster
-                .leader()
-                .and_then(|leader| cluster.node(leader))
-                .map(|node| node.reader().clone());
+            let store =
+                cluster.leader().and_then(|leader| cluster.node(leader)).map(|node| node.reader().clone());
             let Some((timeline, revision)) =
                 store.and_then(|store| Some((store.timeline()?.id, store.revision())))
             else {
                 continue;
             };
-            let (offers, id) = (
-                judge::list(self.files()).await.offers(),
-                format!("{timeline:016x}"),
-            );
-            if offers
-                .iter()
-                .any(|offer| offer.id == id && offer.revisions.contains(&revision))
-            {
+            let (offers, id) = (judge::list(self.files()).await.offers(), format!("{timeline:016x}"));
+            if offers.iter().any(|offer| offer.id == id && offer.revisions.contains(&revision)) {
                 return Ok(());
             }
             state = format!("revision {revision} of timeline {id} is not among {offers:?}");
@@ -320,11 +296,7 @@ impl World {
 }
 
 fn archiving(cluster: &Cluster) -> &Archiving {
-    cluster
-        .inner
-        .archiving
-        .get()
-        .expect("every cluster of this simulation archives")
+    cluster.inner.archiving.get().expect("every cluster of this simulation archives")
 }
 
 /// Takes the bucket down and steps the clocks, until it is dropped.
@@ -340,32 +312,15 @@ async fn disturb(cluster: Cluster, scenario: Scenario) {
             } else {
                 cluster.some_members(&mut random)
             };
-            archiving
-                .offsets
-                .lock()
-                .extend(members.into_iter().map(|member| (member, offset)));
+            archiving.offsets.lock().extend(members.into_iter().map(|member| (member, offset)));
         }
-        let member = if scenario.is_mild || random.chance(1, 2) {
-            cluster.leader().unwrap_or(1)
-        } else {
-            0
-        };
+        let member = if scenario.is_mild || random.chance(1, 2) { cluster.leader().unwrap_or(1) } else { 0 };
         // The first base is taken undisturbed, so that a mild run has one.
         if !scenario.is_mild || archiving.start.elapsed() > Duration::from_secs(10) {
-            archiving
-                .bucket
-                .store
-                .lock()
-                .down
-                .insert((archiving.number, member));
+            archiving.bucket.store.lock().down.insert((archiving.number, member));
         }
         pause(&mut random, 8000).await;
-        archiving
-            .bucket
-            .store
-            .lock()
-            .down
-            .remove(&(archiving.number, member));
+        archiving.bucket.store.lock().down.remove(&(archiving.number, member));
     }
 }
 
@@ -377,11 +332,7 @@ async fn simulate(scenario: Scenario, report: &mut Report) -> Result<(), String>
         clusters: Mutex::default(),
     };
     let mut random = chance(scenario.seed, "archive");
-    world.bucket.store.lock().failure_rate = if scenario.is_mild {
-        0
-    } else {
-        [0, 10, 60][random.place(3)]
-    };
+    world.bucket.store.lock().failure_rate = if scenario.is_mild { 0 } else { [0, 10, 60][random.place(3)] };
     let first = world.add_cluster();
     world.start(&first);
     let mut copies = Vec::new();
@@ -410,20 +361,13 @@ async fn simulate(scenario: Scenario, report: &mut Report) -> Result<(), String>
     sleep(Duration::from_secs(1)).await;
     report.trace = first.0.inner.trace.hash().0;
     report.pruned = world.bucket.store.lock().deleted;
-    let violations = clusters
-        .iter()
-        .filter_map(|(cluster, _)| cluster.inner.invariants.violation());
-    if let Some(violation) = violations
-        .chain(world.bucket.store.lock().violation.take())
-        .next()
-    {
+    let violations = clusters.iter().filter_map(|(cluster, _)| cluster.inner.invariants.violation());
+    if let Some(violation) = violations.chain(world.bucket.store.lock().violation.take()).next() {
         return Err(violation);
     }
     let models: Vec<_> = clusters.iter().map(|(cluster, _)| model_of(cluster)).collect();
     for (cluster, _) in &clusters {
-        cluster
-            .members()
-            .for_each(|member| cluster.set_tenure(member, Tenure::Absent));
+        cluster.members().for_each(|member| cluster.set_tenure(member, Tenure::Absent));
     }
     if !scenario.steps_clocks {
         check_times(&first.0, &models[0])?;
@@ -441,14 +385,9 @@ async fn simulate(scenario: Scenario, report: &mut Report) -> Result<(), String>
         if !scenario.steps_clocks {
             judge::retention(&earlier, &offers, RETENTION.as_millis() as u64)?;
         }
-        let timelines: BTreeSet<_> = offers
-            .iter()
-            .filter_map(|offer| offer.id.split('/').next())
-            .collect();
-        (report.timelines, report.ranges) = (
-            report.timelines.max(timelines.len()),
-            report.ranges.max(offers.len()),
-        );
+        let timelines: BTreeSet<_> = offers.iter().filter_map(|offer| offer.id.split('/').next()).collect();
+        (report.timelines, report.ranges) =
+            (report.timelines.max(timelines.len()), report.ranges.max(offers.len()));
         earlier = offers;
     }
     Ok(())
@@ -471,10 +410,8 @@ fn check_times(cluster: &Cluster, model: &Model) -> Result<(), String> {
         let made = |pair: &&[(u64, model::Entry)]| {
             pair[0].0 + 1 == pair[1].0 && (pair[0].1.revision + 1..=pair[1].1.revision).contains(&revision)
         };
-        let (called, returned) = (
-            EPOCH_MS + operation.call / 1_000_000,
-            EPOCH_MS + operation.ret / 1_000_000,
-        );
+        let (called, returned) =
+            (EPOCH_MS + operation.call / 1_000_000, EPOCH_MS + operation.ret / 1_000_000);
         if let Some([_, (index, entry)]) = model.entries.windows(2).find(made)
             && !(called..=returned + SKEW_MS).contains(&entry.time_ms)
         {

@@ -36,20 +36,12 @@ pub(super) struct EntryObserver {
 impl Observer for EntryObserver {
     fn applied(&self, at: LogPosition, rolling_hash: u64) {
         self.inner.applied(at, rolling_hash);
-        if let Some((store, timeline)) = self
-            .store
-            .get()
-            .and_then(|store| Some((store, store.timeline()?)))
-        {
+        if let Some((store, timeline)) = self.store.get().and_then(|store| Some((store, store.timeline()?))) {
             self.entries.lock().entry(at.index).or_insert_with(|| {
                 let mut leases = store.leases();
                 leases.sort_unstable();
                 let (time_ms, revision) = (timeline.time_ms, store.revision());
-                Entry {
-                    time_ms,
-                    revision,
-                    leases,
-                }
+                Entry { time_ms, revision, leases }
             });
         }
     }
@@ -84,11 +76,7 @@ impl Exported {
         keys.sort_by(|one, other| one.key.cmp(&other.key));
         // etcd takes the revision from the last row alone.
         let (revision, leases) = (changes.newest().max(1), database.leases()?.into_iter().collect());
-        Ok(Self {
-            revision,
-            keys,
-            leases,
-        })
+        Ok(Self { revision, keys, leases })
     }
 }
 
@@ -104,11 +92,7 @@ impl Model {
     pub(super) fn has_keys(&self, exported: &Exported) -> bool {
         let mut keys = BTreeMap::new();
         let revision_of = |event: &Event| event.kv.mod_revision as u64;
-        for event in self
-            .events
-            .iter()
-            .take_while(|event| revision_of(event) <= exported.revision)
-        {
+        for event in self.events.iter().take_while(|event| revision_of(event) <= exported.revision) {
             match event.kind {
                 EventKind::Put => keys.insert(&event.kv.key, &event.kv),
                 EventKind::Delete => keys.remove(&event.kv.key),

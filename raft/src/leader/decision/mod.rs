@@ -188,10 +188,7 @@ impl Facts {
             };
             let is_due = voter.better_for >= self.wait(voter, reason);
             let health = (voter.has_caught_up, self.reach(report), reason != Priority);
-            Some((
-                (health, priority, is_due, Reverse(report.wal_delay)),
-                (voter, reason),
-            ))
+            Some(((health, priority, is_due, Reverse(report.wal_delay)), (voter, reason)))
         });
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, best)| best)
     }
@@ -221,11 +218,7 @@ impl Facts {
     /// Returns the reach by which members are compared. A link to a witness serves no client, so it is
     /// normally left out. It counts if the leader has no connected quorum.
     fn reach(&self, report: &Report) -> u32 {
-        if self.own.is_in_quorum {
-            report.client_reach()
-        } else {
-            report.reach
-        }
+        if self.own.is_in_quorum { report.client_reach() } else { report.reach }
     }
 
     /// Whether the leader's disk is slow, and `peer` belongs to a quorum of voters with much faster disks.
@@ -292,10 +285,7 @@ fn backoff(changes: u32) -> Duration {
 
 /// Whether the disk of `peer` would have finished the work on which the leader's disk has stalled.
 fn outpaces(peer: &Report, stall: Stall) -> bool {
-    let checkpoint = peer
-        .wal_delay
-        .saturating_mul(CHECKPOINT_FSYNCS)
-        .max(peer.database_delay);
+    let checkpoint = peer.wal_delay.saturating_mul(CHECKPOINT_FSYNCS).max(peer.database_delay);
     match stall.part {
         DiskPart::Wal => is_far_below(peer.wal_delay, stall.duration),
         DiskPart::Database => {

@@ -20,13 +20,8 @@ fn voter(id: u64, words: &str) -> Voter {
         client_reach: Some(3),
         ..Report::default()
     };
-    let mut voter = Voter {
-        id,
-        has_caught_up: true,
-        has_applied: true,
-        better_for: 3600 * SECOND,
-        ..Voter::default()
-    };
+    let mut voter =
+        Voter { id, has_caught_up: true, has_applied: true, better_for: 3600 * SECOND, ..Voter::default() };
     for word in words.split_whitespace() {
         let (name, number) = word.split_once('=').unwrap_or((word, "0"));
         let number: u32 = number.parse().unwrap();
@@ -34,10 +29,7 @@ fn voter(id: u64, words: &str) -> Voter {
         match name {
             "ok" => {}
             "down" => {
-                return Voter {
-                    contact: Contact::Silent,
-                    ..voter
-                };
+                return Voter { contact: Contact::Silent, ..voter };
             }
             "silent" => voter.contact = Contact::Silent,
             "no-entries" => voter.contact = Contact::HeartbeatsOnly,
@@ -61,10 +53,7 @@ fn voter(id: u64, words: &str) -> Voter {
             _ => panic!("{word}"),
         }
     }
-    Voter {
-        report: Some(report),
-        ..voter
-    }
+    Voter { report: Some(report), ..voter }
 }
 
 /// Returns the facts about `members`, which are separated by commas. The leader comes first.
@@ -96,10 +85,7 @@ fn the_example_of_the_module_documentation() {
         ("ok, priority=1 for=5000, ok", Stay),
         ("ok, priority=1 for=10000, ok", Transfer(2, Priority)),
     ]);
-    let unanswered = Facts {
-        transfer: Some((2, 3 * SECOND)),
-        ..facts("ok, ok, ok")
-    };
+    let unanswered = Facts { transfer: Some((2, 3 * SECOND)), ..facts("ok, ok, ok") };
     assert_eq!(decide(&unanswered), StepDown(2, TransferFailed));
 }
 
@@ -124,12 +110,7 @@ fn a_leader_steps_down_if_its_messages_reach_no_quorum() {
 
 #[test]
 fn a_removed_leader_does_not_count_towards_its_quorum() {
-    let removed = |members| {
-        decide(&Facts {
-            is_removed: true,
-            ..facts(members)
-        })
-    };
+    let removed = |members| decide(&Facts { is_removed: true, ..facts(members) });
     assert_eq!(removed("ok, ok, ok"), Stay);
     assert_eq!(removed("ok, ok, down"), StepDown(2, NoQuorum));
 }
@@ -154,20 +135,14 @@ fn a_stalled_leader_gives_way_to_a_member_whose_disk_works() {
 #[test]
 fn links_to_members_with_clients_outrank_speed_and_priority() {
     check(&[
-        (
-            "reach=2, reach=2 priority=9, slow=300",
-            Transfer(3, PartialPartition),
-        ),
+        ("reach=2, reach=2 priority=9, slow=300", Transfer(3, PartialPartition)),
         ("slow=300, reach=2 priority=9, reach=2", Stay),
         ("reach=2, lags, down", Stay),
         ("reach=2, silent, reach=2", Stay),
         // The leader lacks only its link to the witness.
         ("reach=2, clients=2, down", Stay),
         // The link between the two sites is cut.
-        (
-            "reach=2 clients=1, down, witness clients=2",
-            Transfer(3, PartialPartition),
-        ),
+        ("reach=2 clients=1, down, witness clients=2", Transfer(3, PartialPartition)),
     ]);
 }
 
@@ -202,24 +177,14 @@ fn the_healthy_voter_with_the_highest_priority_gets_the_leadership_in_one_move()
 
 #[test]
 fn the_choice_of_an_operator_outranks_priority_but_not_health() {
-    let chosen = |members| {
-        decide(&Facts {
-            is_chosen: true,
-            ..facts(members)
-        })
-    };
+    let chosen = |members| decide(&Facts { is_chosen: true, ..facts(members) });
     assert_eq!(chosen("ok, priority=1, ok"), Stay);
     assert_eq!(chosen("reach=2, ok, down"), Transfer(2, PartialPartition));
 }
 
 #[test]
 fn a_transfer_is_awaited_until_it_has_failed() {
-    let after = |age| {
-        decide(&Facts {
-            transfer: Some((2, age)),
-            ..facts("wal-stall=9000, ok, ok")
-        })
-    };
+    let after = |age| decide(&Facts { transfer: Some((2, age)), ..facts("wal-stall=9000, ok, ok") });
     assert_eq!(after(2 * SECOND), Stay);
     assert_eq!(after(3 * SECOND), StepDown(2, TransferFailed));
 }
@@ -236,10 +201,7 @@ fn only_a_move_for_priority_waits_longer_after_each_change_of_the_leader() {
         ("ok, no-entries, no-entries", [0; 6]),
     ] {
         let seconds = [0, 1, 2, 3, 4, u32::MAX].map(|recent_changes| {
-            let mut facts = Facts {
-                recent_changes,
-                ..facts(members)
-            };
+            let mut facts = Facts { recent_changes, ..facts(members) };
             let moves = |seconds: &u32| {
                 for voter in &mut facts.voters {
                     voter.better_for = *seconds * SECOND;
@@ -257,9 +219,7 @@ fn the_leadership_never_returns_while_the_facts_stay_the_same() {
     let states = |role: &str| {
         let disks = ["ok", "slow=90 briefly", "slow=300", "slow=300 idle", "slow=700"];
         let links = ["ok", "clients=2", "reach=2", "reach=0 wal-stall=2000"];
-        disks
-            .map(|disk| links.map(|link| format!("{role} {disk} {link}")))
-            .concat()
+        disks.map(|disk| links.map(|link| format!("{role} {disk} {link}"))).concat()
     };
     let mut moves = 0;
     for first in states("ok") {

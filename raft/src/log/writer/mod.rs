@@ -140,11 +140,7 @@ impl Writer {
         if self.is_paused {
             let waiting = self.shared.queue.waiting.lock();
             let stops = waiting.work.iter().any(|work| matches!(work, Work::Stop));
-            return Ok(if stops {
-                Next::End
-            } else {
-                Next::Wait(Some(PAUSE_CHECK_EVERY))
-            });
+            return Ok(if stops { Next::End } else { Next::Wait(Some(PAUSE_CHECK_EVERY)) });
         }
         match self.postponed.take().map_or_else(|| self.next(), Err) {
             // Starting a new segment can run into the deleted directory before the periodic check for missing
@@ -159,8 +155,7 @@ impl Writer {
 
     /// Writes the next group of work or, if there is none, does one step of idle maintenance.
     fn next(&mut self) -> Result<Next, Fault> {
-        self.wal
-            .limit_files(self.shared.file_bytes_max.load(Ordering::Relaxed))?;
+        self.wal.limit_files(self.shared.file_bytes_max.load(Ordering::Relaxed))?;
         self.take();
         if self.items.is_empty() {
             // Measure the idle time with the clock. The thread can be woken early, by the notification for
@@ -199,9 +194,7 @@ impl Worker for Writer {
         let disk = self.shared.queue.disk.clone();
         disk.wal.step(|| {
             let next = self.next_unless_paused();
-            self.shared
-                .file_bytes
-                .store(self.wal.file_bytes(), Ordering::Relaxed);
+            self.shared.file_bytes.store(self.wal.file_bytes(), Ordering::Relaxed);
             next.unwrap_or_else(|error| {
                 // After a failed write or fsync the file's content is unknown, and a retry could succeed
                 // although the kernel has dropped the data. So nothing pending is acknowledged, and the

@@ -28,20 +28,14 @@ fn large(log_id: LogId, bytes: usize) -> Entry {
         value: Bytes::from(vec![b'v'; bytes]),
         ..Put::default()
     });
-    let id = CommandId {
-        origin: 1,
-        session: 1,
-        seq: log_id.index(),
-    };
+    let id = CommandId { origin: 1, session: 1, seq: log_id.index() };
     let proposal = encode_batch(&[Proposal { id, low: 1, command }]);
     let payload = EntryPayload::Normal(Batch::of([&proposal].into_iter()));
     Entry { log_id, payload }
 }
 
 fn times(mark: &str) -> u64 {
-    coverage::counts()
-        .find(|(name, _)| *name == mark)
-        .map_or(0, |(_, count)| count)
+    coverage::counts().find(|(name, _)| *name == mark).map_or(0, |(_, count)| count)
 }
 
 /// One write covers 8 MiB; what waits beyond that is written, and reported, after it.
@@ -52,28 +46,20 @@ async fn a_group_that_is_too_large_is_written_in_parts_and_reported_whole() {
     let mut is_logged = Vec::new();
     for index in 0..5 {
         let (done, wait) = TypeConfig::oneshot();
-        log.append([large(at(1, index), 3 << 20)], IOFlushed::signal(done))
-            .await
-            .unwrap();
+        log.append([large(at(1, index), 3 << 20)], IOFlushed::signal(done)).await.unwrap();
         is_logged.push(wait);
     }
     let before = times("wal_group_split");
     assert!(matches!(writer.step(), Next::Again));
     assert!(times("wal_group_split") > before);
     // Each part answers for its newest append, which speaks for those before it.
-    let answered: Vec<bool> = is_logged
-        .into_iter()
-        .map(|wait| wait.now_or_never().is_some())
-        .collect();
+    let answered: Vec<bool> = is_logged.into_iter().map(|wait| wait.now_or_never().is_some()).collect();
     assert!(answered[4], "{answered:?}");
     assert_eq!(log.flushed(), 4);
     drop((log, writer));
     let (wal, recovered) = open(scratch.path(), false);
     let mut log = LogStorage::over(1, &wal, &recovered, CACHE_BYTES, &Executor::default()).unwrap();
-    assert_eq!(
-        ids(&mut log, 0, 5).await,
-        (0..5).map(|index| at(1, index)).collect::<Vec<_>>()
-    );
+    assert_eq!(ids(&mut log, 0, 5).await, (0..5).map(|index| at(1, index)).collect::<Vec<_>>());
 }
 
 #[tokio::test]
@@ -81,9 +67,7 @@ async fn a_write_and_its_fsync_are_timed_separately() {
     let scratch = tempfile::tempdir().unwrap();
     let (mut log, mut writer) = log_and_writer(scratch.path());
     let (done, _wait) = TypeConfig::oneshot();
-    log.append([large(at(1, 0), 1)], IOFlushed::signal(done))
-        .await
-        .unwrap();
+    log.append([large(at(1, 0), 1)], IOFlushed::signal(done)).await.unwrap();
     writer.step();
     let counts =
         |metrics: &Metrics| [&metrics.wal_write, &metrics.wal_fsync].map(|meter| meter.cumulative().1);
@@ -105,11 +89,7 @@ async fn the_commit_index_is_saved_with_the_next_append_or_after_a_delay() {
     log.append([blank(at(1, 1))], IOFlushed::noop()).await.unwrap();
     assert_eq!(writer.step(), Next::Again);
     log.save_committed(Some(at(1, 1))).await.unwrap();
-    assert_eq!(
-        writer.step(),
-        Next::Wait(Some(COMMIT_SAVE_DELAY)),
-        "nothing is written for it"
-    );
+    assert_eq!(writer.step(), Next::Wait(Some(COMMIT_SAVE_DELAY)), "nothing is written for it");
     drop((log, writer));
     assert_eq!(reopened(scratch.path()).committed, Some(position(&at(1, 0))));
 
@@ -159,18 +139,13 @@ async fn a_write_that_a_truncation_overtook_does_not_acknowledge_later_entries()
     writer.take();
     log.truncate_after(Some(at(1, 1))).await.unwrap();
     let (done, wait) = TypeConfig::oneshot();
-    log.append([blank(at(2, 2))], IOFlushed::signal(done))
-        .await
-        .unwrap();
+    log.append([blank(at(2, 2))], IOFlushed::signal(done)).await.unwrap();
     let before = times("wal_truncation_overtook_flush");
     assert!(!writer.write().unwrap());
     assert!(times("wal_truncation_overtook_flush") > before);
     assert_eq!(log.flushed(), 0, "nothing is known to be stored");
     let mut wait = Box::pin(wait);
-    assert!(
-        wait.as_mut().now_or_never().is_none(),
-        "an append was acknowledged"
-    );
+    assert!(wait.as_mut().now_or_never().is_none(), "an append was acknowledged");
     assert!(matches!(writer.step(), Next::Again));
     assert!(wait.now_or_never().is_some());
     assert_eq!(log.flushed(), 2);

@@ -27,19 +27,13 @@ impl Role {
     /// Returns the role of `id`, or `None` if it is not a member.
     pub(crate) fn of(membership: &Membership, id: u64) -> Option<Self> {
         let node = membership.get_node(&id)?;
-        Some(
-            if membership
-                .get_joint_config()
-                .iter()
-                .any(|voters| voters.contains(&id))
-            {
-                Self::Voter
-            } else if node.wants_vote {
-                Self::JoiningVoter
-            } else {
-                Self::Learner
-            },
-        )
+        Some(if membership.get_joint_config().iter().any(|voters| voters.contains(&id)) {
+            Self::Voter
+        } else if node.wants_vote {
+            Self::JoiningVoter
+        } else {
+            Self::Learner
+        })
     }
 
     /// Returns the ids of the members in this role.
@@ -70,10 +64,7 @@ impl Roster {
         store: &StoreReader,
         connected: BTreeSet<u64>,
     ) -> Self {
-        let published = store
-            .members()
-            .into_iter()
-            .filter(|member| !member.name.is_empty());
+        let published = store.members().into_iter().filter(|member| !member.name.is_empty());
         Self {
             membership,
             started: published.map(|member| member.id).collect(),
@@ -104,9 +95,7 @@ impl Roster {
     ) -> Result<(), ChangeError> {
         let mut voters = self.in_role(Role::Voter);
         let require = |among: &BTreeSet<u64>, voters: &BTreeSet<u64>, needed, error| {
-            (voters.intersection(among).count() >= needed)
-                .then_some(())
-                .ok_or(error)
+            (voters.intersection(among).count() >= needed).then_some(()).ok_or(error)
         };
         match *change {
             // A repeat must reach the leader, and not fail on account of the member that it has added.
@@ -115,22 +104,15 @@ impl Roster {
             {
                 voters.extend(self.in_role(Role::JoiningVoter));
                 // One member may always grow to two.
-                let needed = if voters.len() == 1 {
-                    1
-                } else {
-                    quorum(voters.len() + 1)
-                };
+                let needed = if voters.len() == 1 { 1 } else { quorum(voters.len() + 1) };
                 if matches!(change, MemberChange::AddVoter { .. }) {
                     require(&self.started, &voters, needed, ChangeError::NotEnoughStarted)?;
                 }
                 require(healthy, &voters, needed, ChangeError::Unhealthy)
             }
-            MemberChange::Promote { id } if self.role(id) == Some(Role::Learner) => require(
-                &self.started,
-                &voters,
-                quorum(voters.len() + 1) - 1,
-                ChangeError::NotEnoughStarted,
-            ),
+            MemberChange::Promote { id } if self.role(id) == Some(Role::Learner) => {
+                require(&self.started, &voters, quorum(voters.len() + 1) - 1, ChangeError::NotEnoughStarted)
+            }
             MemberChange::Remove { id } | MemberChange::Replace { old: id, .. } if voters.remove(&id) => {
                 let needed = quorum(voters.len());
                 require(&self.started, &voters, needed, ChangeError::NotEnoughStarted)?;
@@ -186,11 +168,7 @@ impl Roster {
                     return Ok(None);
                 }
                 // Mutant: a learner whose URLs change is taken for a voter.
-                draft.add(
-                    id,
-                    peer_urls,
-                    node.wants_vote || mutant!("update-promotes-learner"),
-                )?;
+                draft.add(id, peer_urls, node.wants_vote || mutant!("update-promotes-learner"))?;
             }
         }
         draft.finish().map(Some)

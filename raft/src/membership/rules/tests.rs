@@ -12,15 +12,9 @@ fn urls(id: u64) -> Vec<String> {
 fn roster(members: &str) -> Roster {
     let ids = |letters: &str| -> BTreeSet<u64> {
         let numbered = (1..).zip(members.chars());
-        numbered
-            .filter(|(_, letter)| letters.contains(*letter))
-            .map(|(id, _)| id)
-            .collect()
+        numbered.filter(|(_, letter)| letters.contains(*letter)).map(|(id, _)| id).collect()
     };
-    let node = |id| PeerNode {
-        urls: urls(id).into(),
-        wants_vote: ids("J").contains(&id),
-    };
+    let node = |id| PeerNode { urls: urls(id).into(), wants_vote: ids("J").contains(&id) };
     let nodes: BTreeMap<_, _> = ids("VduJL").into_iter().map(|id| (id, node(id))).collect();
     let membership = Membership::new(vec![ids("Vdu")], nodes).unwrap();
     Roster {
@@ -32,17 +26,11 @@ fn roster(members: &str) -> Roster {
 }
 
 fn voter(id: u64) -> MemberChange {
-    MemberChange::AddVoter {
-        id,
-        peer_urls: urls(id),
-    }
+    MemberChange::AddVoter { id, peer_urls: urls(id) }
 }
 
 fn learner(id: u64) -> MemberChange {
-    MemberChange::AddLearner {
-        id,
-        peer_urls: urls(id),
-    }
+    MemberChange::AddLearner { id, peer_urls: urls(id) }
 }
 
 fn remove(id: u64) -> MemberChange {
@@ -54,41 +42,24 @@ fn promote(id: u64) -> MemberChange {
 }
 
 fn update(id: u64, to: u64) -> MemberChange {
-    MemberChange::Update {
-        id,
-        peer_urls: urls(to),
-    }
+    MemberChange::Update { id, peer_urls: urls(to) }
 }
 
 fn replace(old: u64) -> MemberChange {
-    MemberChange::Replace {
-        old,
-        id: 9,
-        peer_urls: urls(old),
-    }
+    MemberChange::Replace { old, id: 9, peer_urls: urls(old) }
 }
 
 /// Returns the initials of the roles after the change, by id; empty if it is already made.
 fn next(members: &str, change: MemberChange, is_repeat: bool) -> Result<String, ChangeError> {
-    let request = Request {
-        change,
-        strict: false,
-        max_learners: 1,
-        is_repeat,
-    };
+    let request = Request { change, strict: false, max_learners: 1, is_repeat };
     let after = roster(members).next(&request)?.unwrap_or_default();
-    let roles = after
-        .nodes()
-        .map(|(id, _)| format!("{:?}", Role::of(&after, *id).unwrap()).remove(0));
+    let roles = after.nodes().map(|(id, _)| format!("{:?}", Role::of(&after, *id).unwrap()).remove(0));
     Ok(roles.collect())
 }
 
 #[test]
 fn a_change_yields_its_membership_or_etcds_error() {
-    let on_taken_url = MemberChange::AddVoter {
-        id: 9,
-        peer_urls: urls(1),
-    };
+    let on_taken_url = MemberChange::AddVoter { id: 9, peer_urls: urls(1) };
     for (members, change, expected) in [
         ("V", voter(9), Ok("VJ")),
         ("VJ", learner(9), Ok("VJL")),
@@ -115,11 +86,7 @@ fn a_change_yields_its_membership_or_etcds_error() {
         ("VVd", replace(99), Err(NotFound)),
     ] {
         let expected = expected.map(str::to_owned);
-        assert_eq!(
-            next(members, change.clone(), false),
-            expected,
-            "{members}: {change:?}"
-        );
+        assert_eq!(next(members, change.clone(), false), expected, "{members}: {change:?}");
     }
 }
 

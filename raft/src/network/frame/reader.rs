@@ -66,10 +66,7 @@ impl Source {
             if let Some(frame) = take_frame(&mut self.buffer)? {
                 return Ok(Read::Frame(frame));
             }
-            let length = self
-                .buffer
-                .first_chunk()
-                .map_or(0, |length| u32::from_le_bytes(*length));
+            let length = self.buffer.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
             if length as usize >= stop_at {
                 return Ok(Read::Long);
             }
@@ -99,11 +96,7 @@ impl FrameReader {
         let received = ReceivedBytes::default();
         Self {
             received: received.clone(),
-            source: Some(Source {
-                reader,
-                buffer,
-                received,
-            }),
+            source: Some(Source { reader, buffer, received }),
             reading: None,
             peer: None,
             offloads: false,
@@ -137,10 +130,7 @@ impl FrameReader {
         let next = self.read_frame().await;
         if let (Err(error), Some(peer)) = (&next, &self.peer) {
             // Between two messages nothing is lost, however the connection ends.
-            let is_within_frame = self
-                .source
-                .as_ref()
-                .is_some_and(|source| !source.buffer.is_empty());
+            let is_within_frame = self.source.as_ref().is_some_and(|source| !source.buffer.is_empty());
             let is_lost = error.kind() == io::ErrorKind::InvalidData || is_within_frame;
             peer.receive_failures.add(u64::from(is_lost));
         }
@@ -195,9 +185,7 @@ impl FrameReader {
 
     /// Returns the next frame. The end of the connection is an error.
     pub(crate) async fn require(&mut self) -> io::Result<Frame> {
-        self.next()
-            .await?
-            .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        self.next().await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
     /// Returns the next frame, or a timeout error after `bound`.

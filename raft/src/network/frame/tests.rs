@@ -35,10 +35,7 @@ async fn a_long_write_lets_other_tasks_run_although_the_connection_takes_it_at_o
 }
 
 fn request(bytes: usize) -> peer::LeaderRequest {
-    peer::LeaderRequest {
-        token: bytes as u64,
-        body: vec![bytes as u8; bytes].into(),
-    }
+    peer::LeaderRequest { token: bytes as u64, body: vec![bytes as u8; bytes].into() }
 }
 
 #[tokio::test]
@@ -85,10 +82,7 @@ fn pair() -> (FrameWriter, FrameReader) {
     let (near, far) = tokio::io::duplex(1 << 20);
     let (_, writer) = tokio::io::split(near);
     let (reader, _) = tokio::io::split(far);
-    (
-        FrameWriter::new(Box::new(writer)),
-        FrameReader::new(Box::new(reader)),
-    )
+    (FrameWriter::new(Box::new(writer)), FrameReader::new(Box::new(reader)))
 }
 
 #[tokio::test]
@@ -143,10 +137,7 @@ async fn a_frame_may_arrive_slowly_but_not_stop() {
         }
     };
     let reading = async {
-        assert_eq!(
-            reader.require_unless_silent(bound).await.unwrap().body,
-            b"content"[..]
-        );
+        assert_eq!(reader.require_unless_silent(bound).await.unwrap().body, b"content"[..]);
         let cut = reader.require_unless_silent(bound).await;
         assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::TimedOut);
     };

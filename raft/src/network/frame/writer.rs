@@ -39,13 +39,7 @@ pub(crate) struct FrameWriter {
 impl FrameWriter {
     /// Wraps the writing half of a connection.
     pub(crate) fn new(writer: Writer) -> Self {
-        Self {
-            writer: Some(writer),
-            buffer: BytesMut::new(),
-            sent_bytes: 0,
-            offloads: false,
-            peer: None,
-        }
+        Self { writer: Some(writer), buffer: BytesMut::new(), sent_bytes: 0, offloads: false, peer: None }
     }
 
     /// Sets whether large frames are written on the blocking pool.
@@ -93,12 +87,8 @@ impl FrameWriter {
     /// `bound`.
     pub(crate) async fn flush_within(&mut self, bound: Duration) -> io::Result<()> {
         let flushed = tokio::time::timeout(bound, self.flush()).await;
-        flushed.unwrap_or_else(|_| {
-            Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "timed out writing to the peer",
-            ))
-        })
+        flushed
+            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out writing to the peer")))
     }
 
     /// Buffers and writes `frames`, which have about `bytes` together.
@@ -150,9 +140,7 @@ impl FrameWriter {
         let bytes = self.buffer.len();
         while !self.buffer.is_empty() {
             let chunk = self.buffer.len().min(CHUNK_BYTES_MAX);
-            writer
-                .write_all_buf(&mut Buf::take(&mut self.buffer, chunk))
-                .await?;
+            writer.write_all_buf(&mut Buf::take(&mut self.buffer, chunk)).await?;
             self.sent_bytes += chunk as u64;
             if let Some(peer) = &self.peer {
                 peer.sent_bytes.add(chunk as u64);

@@ -53,9 +53,7 @@ impl Intent {
     /// waiting if the member lacks `--new-revision`.
     pub(super) async fn agree(&self, config: &NodeConfig, transport: &dyn Transport) -> Result<bool, Fault> {
         let ask = async |(id, urls): (&u64, &Vec<String>)| {
-            let requests = urls
-                .iter()
-                .map(|url| timeout(request_timeout(config), describe(transport, url)));
+            let requests = urls.iter().map(|url| timeout(request_timeout(config), describe(transport, url)));
             let mut replies = join_all(requests).await.into_iter().flatten().flatten();
             Some((*id, replies.find(|reply| reply.cluster_id == config.cluster_id)?))
         };
@@ -82,15 +80,9 @@ impl Intent {
 
     /// Tells the other voters of this intent, until the future is dropped.
     pub(super) async fn announce<T>(&self, config: &NodeConfig, listeners: &mut [Box<dyn Listener>]) -> T {
-        let standby = Standby {
-            cluster_id: config.cluster_id,
-            member_id: config.id,
-            timeout: request_timeout(config),
-        };
-        let own = ClusterReply {
-            cluster_id: config.cluster_id,
-            ..self.reply()
-        };
+        let standby =
+            Standby { cluster_id: config.cluster_id, member_id: config.id, timeout: request_timeout(config) };
+        let own = ClusterReply { cluster_id: config.cluster_id, ..self.reply() };
         if config.recovery_revision != RecoveryRevision::ByClock {
             join_all((listeners.iter_mut()).map(|listener| standby.describe(listener.as_mut(), &own))).await;
         }
@@ -135,9 +127,7 @@ impl Intent {
             ));
         }
         let own = raised_position(self.end, revision);
-        let newest = restored()
-            .map(|(_, reply)| position_of(reply))
-            .fold(own, Ord::max);
+        let newest = restored().map(|(_, reply)| position_of(reply)).fold(own, Ord::max);
         let is_stuck = |reply: &ClusterReply| reply.lacks_room && position_of(reply) < newest;
         let stuck =
             restored().filter(|(_, reply)| is_stuck(reply)).count() + usize::from(is_stuck(&self.reply()));
@@ -172,10 +162,7 @@ pub fn missing_revision(revision: u64) -> String {
 }
 
 fn position_of(reply: &ClusterReply) -> LogPosition {
-    LogPosition {
-        term: reply.applied_term.unwrap_or_default(),
-        index: reply.applied,
-    }
+    LogPosition { term: reply.applied_term.unwrap_or_default(), index: reply.applied }
 }
 
 /// Covers a dial, a TLS handshake and the peer's read barrier.
@@ -201,19 +188,10 @@ mod tests {
     #[test]
     fn a_voter_raises_with_a_quorum_and_after_every_newer_copy() {
         let waiting = |term, index, revision| intent(term, index, revision).reply();
-        let running = |reply| ClusterReply {
-            members: vec![ClusterMember::default()],
-            ..reply
-        };
-        let full = |reply| ClusterReply {
-            lacks_room: true,
-            ..reply
-        };
+        let running = |reply| ClusterReply { members: vec![ClusterMember::default()], ..reply };
+        let full = |reply| ClusterReply { lacks_room: true, ..reply };
         let unrestored = || running(ClusterReply::default());
-        let with_quorum = ClusterReply {
-            is_current: true,
-            ..unrestored()
-        };
+        let with_quorum = ClusterReply { is_current: true, ..unrestored() };
         let continued = |token: &str| ClusterReply {
             applied_term: Some(1 << 21),
             resumed_with: Some(token.to_owned()),
@@ -225,25 +203,16 @@ mod tests {
             (vec![continued("earlier")], "1 of 3 voters"),
             (vec![continued("token")], "Follow"),
             (vec![with_quorum], "Follow"),
-            (
-                vec![waiting(3, 40, 900), waiting(3, 40, 901)],
-                "has --new-revision=901",
-            ),
+            (vec![waiting(3, 40, 900), waiting(3, 40, 901)], "has --new-revision=901"),
             (vec![waiting(3, 40, 900), unrestored()], "Raise"),
             (vec![waiting(2, 50, 900)], "Raise"),
             (vec![waiting(3, 40, 900), waiting(3, 41, 900)], "newer copy"),
             (vec![running(waiting(3, 41, 900))], "Raise"),
             (vec![running(waiting(4, 39, 900))], "Follow"),
             (vec![running(waiting(4, 40, 900))], "Follow"),
-            (
-                vec![full(waiting(3, 39, 900)), full(waiting(3, 38, 900))],
-                "no room",
-            ),
+            (vec![full(waiting(3, 39, 900)), full(waiting(3, 38, 900))], "no room"),
             (vec![full(waiting(3, 39, 900)), waiting(3, 38, 900)], "Raise"),
-            (
-                vec![full(waiting(3, 40, 900)), full(waiting(3, 38, 900))],
-                "Raise",
-            ),
+            (vec![full(waiting(3, 40, 900)), full(waiting(3, 38, 900))], "Raise"),
         ] {
             let replies: Vec<_> = (2..).zip(replies).collect();
             let verdict = format!("{:?}", intent(3, 40, 900).verdict(Some("token"), &replies));

@@ -40,9 +40,8 @@ pub(crate) fn begin_restore(
     };
     if is_restored {
         let vote = opened.vote(config)?.map(|vote| vote.leader_id);
-        opened.term_before_restore = vote
-            .filter(|vote| vote.voted_for != restore::NO_CANDIDATE)
-            .map(|vote| vote.term);
+        opened.term_before_restore =
+            vote.filter(|vote| vote.voted_for != restore::NO_CANDIDATE).map(|vote| vote.term);
         let term = restore::term_after(term, environment.executor.random());
         tracing::warn!(
             term,

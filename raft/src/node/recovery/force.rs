@@ -43,18 +43,12 @@ impl Survivor {
         let mut newest = opened.stored_membership(config)?.filter(has_self);
         let mut last = opened.store.applied();
         // Mutant: the entries beyond the saved commit index are dropped, as etcd drops them.
-        let end = if mutant!("force-drops-entries") {
-            opened.recovered.committed
-        } else {
-            opened.recovered.last
-        };
+        let end =
+            if mutant!("force-drops-entries") { opened.recovered.committed } else { opened.recovered.last };
         opened.scan_unapplied(config, end, |position, payload| {
             if let EntryPayload::Membership(membership) = payload {
                 if !has_self(&membership) && newest.is_some() {
-                    tracing::warn!(
-                        index = position.index,
-                        "dropping this member's own removal from the log"
-                    );
+                    tracing::warn!(index = position.index, "dropping this member's own removal from the log");
                     return false;
                 }
                 newest = Some(membership).filter(has_self);
@@ -64,15 +58,9 @@ impl Survivor {
         })?;
         let survivor = last.zip(newest).and_then(|(last, membership)| {
             let node = membership.get_node(&config.id)?.clone();
-            Some(Self {
-                last,
-                membership,
-                node,
-            })
+            Some(Self { last, membership, node })
         });
-        let has_peers = survivor
-            .as_ref()
-            .is_some_and(|survivor| survivor.membership.nodes().count() > 1);
+        let has_peers = survivor.as_ref().is_some_and(|survivor| survivor.membership.nodes().count() > 1);
         if has_peers && opened.term(config)? == 0 {
             let what = "cannot force a new cluster: this member has never had a leader, so it has no data, and would remove \
                         the members that do; use the data directory of another member";
@@ -103,10 +91,7 @@ impl Survivor {
 
     /// Returns the entry with which this member becomes the only one, and its position in a new term.
     fn membership_entry(self, opened: &Opened, config: &NodeConfig) -> Result<(LogPosition, Payload), Fault> {
-        let position = LogPosition {
-            term: opened.term(config)? + 1,
-            index: self.last.index + 1,
-        };
+        let position = LogPosition { term: opened.term(config)? + 1, index: self.last.index + 1 };
         let alone = Membership::from(BTreeMap::from([(config.id, self.node)]));
         Ok((position, EntryPayload::Membership(alone)))
     }
@@ -139,10 +124,7 @@ impl Survivor {
             tracing::warn!(
                 "member-peer-urls" = self.node.urls.join(","),
                 "advertise-peer-urls" = advertised,
-                remedy = format!(
-                    "kelson member update {id:x} --peer-urls={}",
-                    shell_word(&advertised)
-                ),
+                remedy = format!("kelson member update {id:x} --peer-urls={}", shell_word(&advertised)),
                 "the forced member's peer URLs are not its own; update them before adding members, or those will dial \
                  the former address"
             );

@@ -30,10 +30,7 @@ pub(super) fn shrink_log(
     let Some(volume) = DiskSpace::of(disk, &options.directory) else {
         return Ok(());
     };
-    let (limit, reader) = (
-        log_limit(volume, wal.file_bytes(), options.segment_bytes),
-        wal.reader(),
-    );
+    let (limit, reader) = (log_limit(volume, wal.file_bytes(), options.segment_bytes), wal.reader());
     // This deletes what is purged already, so that the record of a further purge finds space.
     wal.limit_files(limit.file_bytes)?;
     // The checkpoint covers the log's entries only if the log has its position, with the same term.
@@ -42,9 +39,7 @@ pub(super) fn shrink_log(
         return Ok(());
     };
     // The replay needs the entries after the checkpoint, however full the disk is.
-    let index = reader
-        .newest_beyond_bytes(limit.retained_bytes)
-        .map(|index| index.min(covered.index));
+    let index = reader.newest_beyond_bytes(limit.retained_bytes).map(|index| index.min(covered.index));
     if let Some(upto) = index.and_then(|index| reader.position_of(index)) {
         tracing::warn!(
             free_bytes = volume.free_bytes,

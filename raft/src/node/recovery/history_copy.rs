@@ -22,10 +22,8 @@ const COPIES_MAX: usize = 3;
 /// continues without the copy if that fails. It blocks.
 pub(super) fn keep(disk: &dyn Disk, config: &NodeConfig, revision: u64) {
     let member = config.data_dir.join("member");
-    let (partial, kept) = (
-        member.join("before-raise.tmp"),
-        member.join(format!("before-raise-{revision}.db")),
-    );
+    let (partial, kept) =
+        (member.join("before-raise.tmp"), member.join(format!("before-raise-{revision}.db")));
     let outdated = outdated(disk.list(&member).unwrap_or_default(), revision);
     let outdated: Vec<_> = outdated.iter().map(|name| member.join(name)).collect();
     match copy(disk, &config.database(), &partial, &kept, &outdated) {
@@ -119,13 +117,8 @@ mod tests {
 
     #[test]
     fn only_the_oldest_copies_are_deleted() {
-        let names = [
-            "before-raise-10.db",
-            "before-raise-9.db",
-            "before-raise-11.db",
-            "before-raise-own.db",
-            "snap",
-        ];
+        let names =
+            ["before-raise-10.db", "before-raise-9.db", "before-raise-11.db", "before-raise-own.db", "snap"];
         let outdated = |revision| outdated(names.map(str::to_owned).into(), revision);
         assert_eq!(outdated(12), ["before-raise-9.db"]);
         assert!(outdated(11).is_empty());

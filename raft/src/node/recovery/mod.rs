@@ -81,10 +81,9 @@ pub(super) async fn recover(
     let (opened, survivor, intent) = opening.await?;
     let transport = &*environment.transport;
     let forced = match survivor {
-        Some(survivor) => Some((
-            survey::objection_to(&survivor, config, transport, listeners).await,
-            survivor,
-        )),
+        Some(survivor) => {
+            Some((survey::objection_to(&survivor, config, transport, listeners).await, survivor))
+        }
         None => None,
     };
     let finishing = |agreed| {
@@ -132,10 +131,7 @@ fn finish(
         if let Some(revision) = revision {
             let term_before_restore = opened.term_before_restore;
             force_and_raise(opened, environment, config, survivor, revision)?;
-            opened = Opened {
-                term_before_restore,
-                ..reopen()?
-            };
+            opened = Opened { term_before_restore, ..reopen()? };
         } else {
             force_new_cluster(&mut opened, config, survivor)?;
         }
@@ -171,14 +167,10 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
     // The previous process may have renamed a received database without syncing the directory. Recovery may
     // purge the log for that database. A power loss would then bring back the old database without its
     // entries.
-    disk.sync_directory(snapshots)
-        .map_err(|source| Fault::io("sync directory", snapshots, source))?;
+    disk.sync_directory(snapshots).map_err(|source| Fault::io("sync directory", snapshots, source))?;
     let has_database = Tables::try_exists(disk.as_ref(), &database)?;
     let has_log = Wal::try_exists(disk.as_ref(), &log_directory)?;
-    let store_options = StoreOptions {
-        database: database.clone(),
-        cache: config.cache(),
-    };
+    let store_options = StoreOptions { database: database.clone(), cache: config.cache() };
     if has_log && !has_database {
         return Err(unusable(
             &database,
@@ -249,14 +241,7 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
     full_disk::shrink_log(&*disk, &options, &mut wal, &mut recovered, store.applied())?;
     // A member that has only voted is not new either, because it has already taken part in a cluster.
     let is_new = recovered.last.is_none() && recovered.vote.is_none() && store.applied().is_none();
-    Ok(Opened {
-        wal,
-        recovered,
-        store,
-        is_new,
-        term_before_restore: None,
-        end_before_raise: None,
-    })
+    Ok(Opened { wal, recovered, store, is_new, term_before_restore: None, end_before_raise: None })
 }
 
 /// Writes the first entry of a new log: the initial membership, at term 0 and index 0 on every founding
@@ -267,27 +252,15 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
 fn bootstrap(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
     let nodes = config.bootstrap.iter().map(|member| {
         let urls = member.peer_urls.clone();
-        (
-            member.id,
-            PeerNode {
-                urls: urls.into(),
-                wants_vote: false,
-            },
-        )
+        (member.id, PeerNode { urls: urls.into(), wants_vote: false })
     });
     let nodes: BTreeMap<u64, PeerNode> = nodes.collect();
     if !nodes.contains_key(&config.id) {
-        let what = format!(
-            "cannot bootstrap the cluster: member {:x} is not one of its members",
-            config.id
-        );
+        let what = format!("cannot bootstrap the cluster: member {:x} is not one of its members", config.id);
         return Err(unusable(&config.data_dir, what));
     }
     let position = LogPosition { term: 0, index: 0 };
-    let entry = Entry::new(
-        log_id(position),
-        EntryPayload::Membership(Membership::from(nodes)),
-    );
+    let entry = Entry::new(log_id(position), EntryPayload::Membership(Membership::from(nodes)));
     let payload = payload_bytes(&entry);
     opened.wal.append(&WalEntry { position, payload })?;
     opened.wal.flush(true)?;
@@ -296,12 +269,7 @@ fn bootstrap(opened: &mut Opened, config: &NodeConfig) -> Result<(), Fault> {
 }
 
 fn log_opening(opening: &Opening, took: Duration) {
-    let Opening {
-        from_index_file,
-        unfit,
-        rows,
-        keys,
-    } = opening;
+    let Opening { from_index_file, unfit, rows, keys } = opening;
     if let Some(why) = unfit {
         tracing::warn!(why, "did not use the index file, and read all rows instead");
     }
@@ -366,10 +334,7 @@ pub(super) fn parent(path: &Path) -> &Path {
 
 /// Returns a fault stating that `path` cannot be used, and why.
 pub(super) fn unusable(path: &Path, what: String) -> Fault {
-    Fault::Unusable {
-        path: path.to_owned(),
-        what,
-    }
+    Fault::Unusable { path: path.to_owned(), what }
 }
 
 #[cfg(test)]

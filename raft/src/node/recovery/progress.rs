@@ -56,9 +56,6 @@ mod tests {
         let began = Instant::now();
         let log = ProgressLog::new(began);
         let is_due = |seconds: &u64| log.take_due(began + Duration::from_secs(*seconds));
-        assert_eq!(
-            Vec::from_iter([0, 4, 5, 9, 30, 31, 35].into_iter().filter(is_due)),
-            [5, 30, 35]
-        );
+        assert_eq!(Vec::from_iter([0, 4, 5, 9, 30, 31, 35].into_iter().filter(is_due)), [5, 30, 35]);
     }
 }

@@ -58,11 +58,7 @@ pub(super) struct Request<'r> {
 
 impl<'r> Request<'r> {
     pub(super) fn of(environment: &'r Environment, config: &'r NodeConfig) -> Self {
-        Self {
-            file: request_file(environment.disk.clone(), &config.data_dir),
-            environment,
-            config,
-        }
+        Self { file: request_file(environment.disk.clone(), &config.data_dir), environment, config }
     }
 
     /// Whether the revision has yet to be raised.
@@ -97,9 +93,8 @@ impl<'r> Request<'r> {
         };
         let membership = opened.newest_membership(config)?.unwrap_or_default();
         let urls_of = |id| membership.get_node(&id).map(|node| node.urls.to_vec());
-        let mut voters: BTreeMap<_, _> = (membership.voter_ids())
-            .map(|id| (id, urls_of(id).unwrap_or_default()))
-            .collect();
+        let mut voters: BTreeMap<_, _> =
+            (membership.voter_ids()).map(|id| (id, urls_of(id).unwrap_or_default())).collect();
         // A learner never leads, and gets the raised state as a snapshot.
         if voters.remove(&config.id).is_none() {
             return Ok(None);
@@ -122,8 +117,7 @@ impl<'r> Request<'r> {
         reopen: impl FnOnce() -> Result<Opened, Fault>,
     ) -> Result<Opened, Fault> {
         if let Some(Intent { end, revision, .. }) = agreed {
-            self.file
-                .replace(format!("{} {}", end.term, end.index).as_bytes())?;
+            self.file.replace(format!("{} {}", end.term, end.index).as_bytes())?;
             prepare(&mut opened, self.environment, self.config, end)?;
             commit(opened, revision, restore::raised_position(end, revision))?;
             opened = reopen()?;
@@ -138,16 +132,8 @@ impl<'r> Request<'r> {
 
 fn lacks_room_for_snapshot(opened: &Opened, environment: &Environment, config: &NodeConfig) -> bool {
     let (disk, database) = (&*environment.disk, config.database());
-    let file_bytes = disk
-        .open(&database, false)
-        .ok()
-        .and_then(|file| file.disk_bytes());
-    let bytes = opened
-        .store
-        .reader()
-        .size()
-        .in_use
-        .min(file_bytes.unwrap_or(u64::MAX));
+    let file_bytes = disk.open(&database, false).ok().and_then(|file| file.disk_bytes());
+    let bytes = opened.store.reader().size().in_use.min(file_bytes.unwrap_or(u64::MAX));
     // The raise empties the log.
     let freed_bytes = match config.wal_dir {
         None => opened.wal.reader().bytes_after(0),

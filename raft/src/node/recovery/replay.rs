@@ -31,12 +31,7 @@ impl Replay {
             "checkpoint-revision" = revision,
             "replaying the log entries after the last checkpoint"
         );
-        Some(Self {
-            first,
-            last,
-            revision,
-            began: Instant::now(),
-        })
+        Some(Self { first, last, revision, began: Instant::now() })
     }
 
     /// Logs the end of the replay. Entries beyond the commit index wait for a leader, which may replace them.

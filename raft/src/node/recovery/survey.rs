@@ -37,10 +37,7 @@ pub(super) async fn objection_to(
     // A dial, a TLS handshake and the peer's read barrier.
     let timeout = 4 * config.election_timeout + Duration::from_secs(1);
     let ask = async |(url, id): (String, Option<u64>)| {
-        let cluster = match tokio::time::timeout(timeout, describe(transport, &url))
-            .await
-            .ok()?
-        {
+        let cluster = match tokio::time::timeout(timeout, describe(transport, &url)).await.ok()? {
             Ok(cluster) => cluster,
             // A member that is too old cannot be asked, and may belong to a quorum.
             Err(error) => {
@@ -55,23 +52,14 @@ pub(super) async fn objection_to(
             cluster,
         }))
     };
-    let standby = Standby {
-        cluster_id: config.cluster_id,
-        member_id: config.id,
-        timeout,
-    };
+    let standby = Standby { cluster_id: config.cluster_id, member_id: config.id, timeout };
     let own = ClusterReply {
         cluster_id: config.cluster_id,
         applied: survivor.last.index,
         ..ClusterReply::default()
     };
     let responding = async {
-        join_all(
-            listeners
-                .iter_mut()
-                .map(|listener| standby.describe(listener.as_mut(), &own)),
-        )
-        .await;
+        join_all(listeners.iter_mut().map(|listener| standby.describe(listener.as_mut(), &own))).await;
         std::future::pending().await
     };
     let responses = tokio::select! {
@@ -98,15 +86,11 @@ fn peers(survivor: &Survivor, config: &NodeConfig) -> BTreeMap<String, Option<u6
 /// Returns why member `id` must not be forced, given the `responses` of the others.
 fn objection(survivor: &Survivor, id: u64, responses: &[Response]) -> Option<String> {
     if let Some(Response { url, .. }) = responses.iter().find(|response| response.cluster.is_current) {
-        return Some(format!(
-            "the cluster is running with a quorum, as {url} has confirmed"
-        ));
+        return Some(format!("the cluster is running with a quorum, as {url} has confirmed"));
     }
     let members = || responses.iter().filter(|response| response.id.is_some());
     if let Some(Response { url, .. }) = members().find(|response| response.cluster.members.is_empty()) {
-        return Some(format!(
-            "{url} is starting with --force-new-cluster too, or with --restored"
-        ));
+        return Some(format!("{url} is starting with --force-new-cluster too, or with --restored"));
     }
     let running: BTreeSet<u64> = members().filter_map(|response| response.id).chain([id]).collect();
     let voters: BTreeSet<u64> = survivor.membership.voter_ids().collect();
@@ -122,10 +106,7 @@ fn objection(survivor: &Survivor, id: u64, responses: &[Response]) -> Option<Str
         index: response.cluster.applied,
     };
     let ahead = members().find(|response| applied(response) > survivor.last)?;
-    Some(format!(
-        "{} has committed entries that this member lacks, so force that member instead",
-        ahead.url
-    ))
+    Some(format!("{} has committed entries that this member lacks, so force that member instead", ahead.url))
 }
 
 #[cfg(test)]

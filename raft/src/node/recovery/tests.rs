@@ -26,12 +26,7 @@ fn environment() -> Environment {
 }
 
 fn config(data_dir: &Path) -> NodeConfig {
-    NodeConfig {
-        id: 1,
-        cluster_id: 7,
-        data_dir: data_dir.to_owned(),
-        ..NodeConfig::default()
-    }
+    NodeConfig { id: 1, cluster_id: 7, data_dir: data_dir.to_owned(), ..NodeConfig::default() }
 }
 
 fn at(index: u64) -> LogPosition {
@@ -79,10 +74,7 @@ fn a_log_that_has_lost_what_it_held_is_refused() {
     let config = config(scratch.path());
     leave(&config, 3, 4, 5);
     let refusal = open(environment(), &config, false).err().unwrap();
-    assert!(
-        refusal.to_string().contains("its newest segments are missing"),
-        "{refusal}"
-    );
+    assert!(refusal.to_string().contains("its newest segments are missing"), "{refusal}");
 }
 
 /// Leaves a log of term 1 with one entry per item: a membership of these voters, or a blank entry for an
@@ -112,10 +104,7 @@ fn forced(entries: &[&[u64]]) -> Result<Vec<(u64, Vec<u64>)>, Fault> {
     }
     let Opened { wal, recovered, .. } = reopen();
     assert_eq!(recovered.committed, recovered.last);
-    let log = wal
-        .reader()
-        .read(0, recovered.last.unwrap().index + 1, usize::MAX)
-        .unwrap();
+    let log = wal.reader().read(0, recovered.last.unwrap().index + 1, usize::MAX).unwrap();
     let summary = |WalEntry { position, payload }| match crate::codec::entry_of(log_id(position), payload)
         .unwrap()
         .payload

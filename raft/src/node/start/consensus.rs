@@ -85,12 +85,8 @@ pub(super) async fn start_consensus(
     let membership = membership_of(server_metrics.clone());
     let directory = Directory::new(config, membership.clone(), state.reader.clone());
     let context = peer_context(base, log, amnesia, quarantine, directory, membership.clone());
-    let leader_reads = Arc::new(LeaderReads::new(
-        config.id,
-        vote_state.clone(),
-        membership,
-        2 * config.election_timeout,
-    ));
+    let leader_reads =
+        Arc::new(LeaderReads::new(config.id, vote_state.clone(), membership, 2 * config.election_timeout));
     let network = Network {
         context: context.clone(),
         snapshots,
@@ -107,15 +103,9 @@ pub(super) async fn start_consensus(
         reads: leader_reads.clone(),
     };
     let settings = Arc::new(raft_config(config)?);
-    let raft = Raft::new(
-        config.id,
-        settings,
-        network.clone(),
-        log.log.clone(),
-        state_machine,
-    )
-    .await
-    .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
+    let raft = Raft::new(config.id, settings, network.clone(), log.log.clone(), state_machine)
+        .await
+        .map_err(|error| unusable(&config.data_dir, format!("consensus did not start: {error}")))?;
     server_metrics.get_or_init(|| raft.server_metrics());
     if let Some(applied) = state.applied.borrow().0 {
         vote_state.commits(log_id(applied));
@@ -209,10 +199,7 @@ fn peer_context(
     let quarantine = Arc::new(quarantine);
     let admission = {
         let (amnesia, quarantine) = (amnesia.clone(), quarantine.clone());
-        move || Admission {
-            is_admitted: amnesia.is_admitted(),
-            is_in_doubt: quarantine.is_in_doubt(),
-        }
+        move || Admission { is_admitted: amnesia.is_admitted(), is_in_doubt: quarantine.is_in_doubt() }
     };
     let disk = log.log.disk().clone();
     let mut health = Health::new(config.id, config.election_timeout, disk, membership, admission);
@@ -243,8 +230,6 @@ fn peer_context(
 fn membership_of(metrics: Arc<OnceLock<ServerMetrics>>) -> MembershipNow {
     Arc::new(move || {
         let metrics = metrics.get();
-        metrics.map_or_else(Arc::default, |metrics| {
-            metrics.borrow_watched().membership_config.clone()
-        })
+        metrics.map_or_else(Arc::default, |metrics| metrics.borrow_watched().membership_config.clone())
     })
 }

@@ -10,9 +10,7 @@ use crate::node::space::SpaceKeeper;
 
 /// Starts log purging, the consistency check, the watch on the free space, and the verification of the log.
 pub(super) fn start_maintenance(base: &Base, log: &LogLayer, state: &StateLayer, consensus: &ConsensusLayer) {
-    let Base {
-        config, tasks, fault, ..
-    } = base;
+    let Base { config, tasks, fault, .. } = base;
     let raft = &consensus.raft;
     let retention = Retention {
         snapshot_count: config.snapshot_count,

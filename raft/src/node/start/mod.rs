@@ -65,17 +65,8 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
     let quarantine = open_quarantine(&environment, &config).await?;
     let opened = recover(&environment, &config, &mut listeners).await;
     let opened = opened.map_err(|blocked| fault_of(blocked, &config))?;
-    let is_restored = opened
-        .vote(&config)?
-        .is_some_and(|vote| vote.leader_id.voted_for == NO_CANDIDATE);
-    let Opened {
-        wal,
-        recovered,
-        mut store,
-        term_before_restore,
-        end_before_raise,
-        ..
-    } = opened;
+    let is_restored = opened.vote(&config)?.is_some_and(|vote| vote.leader_id.voted_for == NO_CANDIDATE);
+    let Opened { wal, recovered, mut store, term_before_restore, end_before_raise, .. } = opened;
     if config.archives {
         store.enable_feed();
     }
@@ -107,9 +98,7 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
     let forwarder = start_forwarder(&base, &log, &state, &consensus, &election);
     let changes = start_membership(&base, &state, &consensus, &election, &forwarder);
     start_peer_service(&base, &state, &consensus, &forwarder, &changes, listeners);
-    let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| {
-        (now.leader, now.term)
-    });
+    let leader_changes = derive(&base.tasks, election.leadership.clone(), |now| (now.leader, now.term));
     let key = base.environment.disk.encoding().keys.active_id();
     let conversion = Conversion {
         raft: consensus.raft.clone(),
@@ -143,10 +132,7 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
         storage: state.storage,
         space: state.space,
         holds: state.holds,
-        threads: Mutex::new(Some(Threads {
-            log: log.thread,
-            storage: state.thread,
-        })),
+        threads: Mutex::new(Some(Threads { log: log.thread, storage: state.thread })),
         changes,
     })
 }

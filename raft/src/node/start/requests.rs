@@ -55,8 +55,7 @@ pub(super) fn start_forwarder(
         tenure: consensus.network.tenure.clone(),
     };
     let running = forwarder.clone();
-    base.tasks
-        .spawn(batched(async move { running.run(watched).await }));
+    base.tasks.spawn(batched(async move { running.run(watched).await }));
     let session = SessionStart {
         id: base.config.id,
         incarnation: log.incarnation,
@@ -123,9 +122,7 @@ pub(super) fn start_membership(
         record: RemovalRecord::of(base.environment.disk.clone(), &base.config.data_dir),
         executor: base.environment.executor.clone(),
     };
-    let give_way = GiveWay {
-        transfer: local.transfer.clone(),
-    };
+    let give_way = GiveWay { transfer: local.transfer.clone() };
     tasks.spawn(give_way.run());
     tasks.spawn(local.clone().promote_joining_voters(consensus.server.clone()));
     tasks.spawn(level.run());
@@ -156,12 +153,7 @@ pub(super) fn start_peer_service(
     changes: &Arc<ChangeOrigin>,
     listeners: Vec<Box<dyn Listener>>,
 ) {
-    let Base {
-        environment,
-        config,
-        tasks,
-        ..
-    } = base;
+    let Base { environment, config, tasks, .. } = base;
     let service = Arc::new(PeerService {
         context: consensus.context.clone(),
         raft: consensus.raft.clone(),

@@ -67,9 +67,7 @@ pub(super) async fn open_quarantine(
 ) -> Result<Quarantine, Fault> {
     let (disk, data_dir) = (environment.disk.clone(), config.data_dir.clone());
     let executor = environment.executor.clone();
-    let opening = environment
-        .executor
-        .blocking(move || Quarantine::open(disk, &data_dir, executor));
+    let opening = environment.executor.blocking(move || Quarantine::open(disk, &data_dir, executor));
     opening.await.map_err(|blocked| fault_of(blocked, config))
 }
 
@@ -96,11 +94,7 @@ pub(super) async fn start_log(
         let cause = tokio::time::timeout(config.election_timeout, base.fault.wait()).await;
         return Err(cause.unwrap_or_else(|_| Fault::io("write", &config.log_directory(), source)));
     }
-    Ok(LogLayer {
-        log,
-        thread,
-        incarnation,
-    })
+    Ok(LogLayer { log, thread, incarnation })
 }
 
 /// Reads the incarnation records and adds this incarnation to them.
@@ -112,9 +106,7 @@ pub(super) async fn open_amnesia_guard(
     raised: Option<LogPosition>,
     term_before_restore: Option<u64>,
 ) -> Result<Arc<AmnesiaGuard>, Fault> {
-    let Base {
-        environment, config, ..
-    } = base;
+    let Base { environment, config, .. } = base;
     let (incarnation, log) = (log.incarnation, log.log.clone());
     let parts = GuardParts {
         id: config.id,
@@ -132,10 +124,7 @@ pub(super) async fn open_amnesia_guard(
         fault: base.fault.clone(),
     };
     let opening = environment.executor.blocking(move || AmnesiaGuard::open(parts));
-    opening
-        .await
-        .map(Arc::new)
-        .map_err(|blocked| fault_of(blocked, config))
+    opening.await.map(Arc::new).map_err(|blocked| fault_of(blocked, config))
 }
 
 /// Starts the storage thread and builds the state machine over `store`.
@@ -144,9 +133,7 @@ pub(super) fn start_state_machine(
     log: &LogLayer,
     store: Store,
 ) -> Result<(StateLayer, StateMachine), Fault> {
-    let Base {
-        environment, config, ..
-    } = base;
+    let Base { environment, config, .. } = base;
     let reader = store.reader();
     let mut checkpointer = store.checkpointer();
     if store.opening().from_index_file {

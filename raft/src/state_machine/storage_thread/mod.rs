@@ -142,15 +142,7 @@ impl StorageThread {
         };
         let progress = writer.progress.subscribe();
         let thread = executor.start("kelson-storage", writer)?;
-        Ok((
-            Self {
-                shared,
-                durable: receiver,
-                progress,
-                executor: executor.clone(),
-            },
-            thread,
-        ))
+        Ok((Self { shared, durable: receiver, progress, executor: executor.clone() }, thread))
     }
 
     /// Notifies the thread that apply has advanced.
@@ -239,10 +231,7 @@ impl StorageThread {
 
     /// Returns once the thread has reported no progress within a step for `limit`.
     pub(crate) async fn no_progress_for(&self, limit: Duration) {
-        while tokio::time::timeout(limit, self.shared.advanced.notified())
-            .await
-            .is_ok()
-        {}
+        while tokio::time::timeout(limit, self.shared.advanced.notified()).await.is_ok() {}
     }
 
     /// Requests a final durable checkpoint, after which the thread exits.
@@ -279,8 +268,7 @@ impl Writer {
         }
         checkpointer.keep_tombstones(self.schedule.kept_tombstones(demand));
         let step = self.commit(&mut checkpointer, plan, began)?;
-        self.schedule
-            .record_kept_tombstones(checkpointer.awaits_index_file());
+        self.schedule.record_kept_tombstones(checkpointer.awaits_index_file());
         let row_bytes = checkpointer.mean_row_bytes();
         if demand.stop {
             while checkpointer.advance_index_file() {
@@ -324,11 +312,8 @@ impl Writer {
         let step = checkpointer.step_observed(plan.is_durable, &|event| self.shared.observe(event))?;
         let rows = checkpointer.deleted_rows();
         let has_finished = checkpointer.finished_compaction() > finished;
-        self.metrics
-            .compaction
-            .record_step(began.into(), rows, has_finished, step.compaction_pending);
-        self.progress
-            .send_modify(|progress| progress.record(&step, checkpointer, now()));
+        self.metrics.compaction.record_step(began.into(), rows, has_finished, step.compaction_pending);
+        self.progress.send_modify(|progress| progress.record(&step, checkpointer, now()));
         Ok(step)
     }
 
@@ -337,9 +322,7 @@ impl Writer {
         self.log.watermarks().checkpointed(at.index);
         // Never lower the position. A snapshot may have replaced the database, and published a higher one,
         // since this step released the checkpointer.
-        self.shared
-            .durable
-            .send_modify(|durable| *durable = Some(at).max(*durable));
+        self.shared.durable.send_modify(|durable| *durable = Some(at).max(*durable));
     }
 
     /// Runs the next checkpoint step and the next step of a rewrite, as far as they are due, and returns how
@@ -403,11 +386,7 @@ impl Worker for Writer {
         // Check the inbox again before sleeping. Work that arrived since the last step has already sent its
         // notification, so nothing would wake the thread for it.
         let starts_rewrite = self.rewrites.can_start(&inbox.rewrites, &self.progress.borrow());
-        if !starts_rewrite
-            && self
-                .pacer
-                .is_pausing_for(self.schedule.next_pause(inbox.demand()))
-        {
+        if !starts_rewrite && self.pacer.is_pausing_for(self.schedule.next_pause(inbox.demand())) {
             self.signal().wait(&mut inbox, limit);
         }
     }

@@ -104,9 +104,7 @@ impl Rewrites {
         if is_awaited {
             throttle::disable();
         }
-        let report = self
-            .driver
-            .step(&mut shared.checkpointer.lock(), is_awaited, shared)?;
+        let report = self.driver.step(&mut shared.checkpointer.lock(), is_awaited, shared)?;
         shared.is_rewriting.store(report.takes_space, Ordering::Relaxed);
         if let Some(result) = report.result {
             let result = result.map_err(|fault| fault.to_string());

@@ -20,20 +20,10 @@ impl Authors {
         let name = |text| {
             let name = unescape(text).filter(|name| !name.is_empty());
             name.ok_or_else(|| {
-                invalid(
-                    "by",
-                    text,
-                    r"expected a name, in which a backslash begins \\ or \xNN",
-                )
+                invalid("by", text, r"expected a name, in which a backslash begins \\ or \xNN")
             })
         };
-        Ok(Self(
-            arguments
-                .all_given("by")
-                .into_iter()
-                .map(name)
-                .collect::<Result<_, _>>()?,
-        ))
+        Ok(Self(arguments.all_given("by").into_iter().map(name).collect::<Result<_, _>>()?))
     }
 
     /// Returns how the name `user` of an archived change is shown and selected.

@@ -51,10 +51,7 @@ fn whole(sign: char, value: Option<&[u8]>) -> Vec<String> {
         None => Vec::new(),
         Some((0, _)) => vec![format!("{sign} (empty)")],
         Some((bytes, None)) => vec![format!("{sign} ({bytes} bytes, not text)")],
-        Some((_, Some(text))) => text
-            .split_inclusive('\n')
-            .map(|text| line(sign, text, 0))
-            .collect(),
+        Some((_, Some(text))) => text.split_inclusive('\n').map(|text| line(sign, text, 0)).collect(),
     }
 }
 
@@ -64,14 +61,8 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
     for group in diff.grouped_ops(CONTEXT_LINES) {
         lines.extend((!lines.is_empty()).then(|| "  ...".to_owned()));
         for operation in &group {
-            let olds: Vec<_> = operation
-                .old_range()
-                .filter_map(|at| diff.old_slice(at))
-                .collect();
-            let news: Vec<_> = operation
-                .new_range()
-                .filter_map(|at| diff.new_slice(at))
-                .collect();
+            let olds: Vec<_> = operation.old_range().filter_map(|at| diff.old_slice(at)).collect();
+            let news: Vec<_> = operation.new_range().filter_map(|at| diff.new_slice(at)).collect();
             let same = match (&olds[..], &news[..]) {
                 ([old], [new]) if old != new => {
                     old.chars().zip(new.chars()).take_while(|(a, b)| a == b).count()
@@ -116,10 +107,7 @@ mod tests {
 
     #[test]
     fn text_is_shown_by_its_lines_and_other_values_by_their_sizes() {
-        assert_eq!(
-            shown("a: 1\nb: 2\n", "a: 1\nb: né\n"),
-            "  a: 1\n- b: 2\n+ b: né\n"
-        );
+        assert_eq!(shown("a: 1\nb: 2\n", "a: 1\nb: né\n"), "  a: 1\n- b: 2\n+ b: né\n");
         assert_eq!(shown(b"k8s\0", "on"), "- (4 bytes, not text)\n+ on\n");
         assert_eq!(shown("", b"\xff"), "- (empty)\n+ (1 bytes, not text)\n");
         assert_eq!(render(None, Some(b"on")), "    + on\n");
@@ -139,10 +127,7 @@ mod tests {
     fn a_large_value_is_cut_and_still_shows_its_difference() {
         let long = |middle| format!("{0}{middle}{0}", "x".repeat(100_000));
         let diff = shown(long("old"), long("new"));
-        assert!(
-            diff.len() < 1000 && diff.contains("xoldx") && diff.contains("xnewx"),
-            "{diff}"
-        );
+        assert!(diff.len() < 1000 && diff.contains("xoldx") && diff.contains("xnewx"), "{diff}");
         let diff = shown("a\n".repeat(100), "b\n".repeat(100));
         assert!(diff.ends_with("(further lines: 160)\n"), "{diff}");
     }

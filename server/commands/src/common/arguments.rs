@@ -60,9 +60,7 @@ fn is_flag(word: &str) -> bool {
 }
 
 fn find<'a>(flags: &'a [Flag], name: &str) -> Option<&'a Flag> {
-    flags
-        .iter()
-        .find(|flag| flag.name == name || flag.letter == Some(name))
+    flags.iter().find(|flag| flag.name == name || flag.letter == Some(name))
 }
 
 /// Returns how many words the flag has that begins with `word`; `None` if it is not among `flags`.
@@ -177,9 +175,7 @@ impl Arguments {
     /// Returns the value of the flag `name` from the command line, or else from its variable, unless it is
     /// empty.
     pub fn supplied(&self, name: &str) -> Option<&str> {
-        self.given(name)
-            .or(self.inherited(name))
-            .filter(|value| !value.is_empty())
+        self.given(name).or(self.inherited(name)).filter(|value| !value.is_empty())
     }
 
     /// Returns the value of the flag `name`: from the command line, or else from its variable, or else its
@@ -221,17 +217,12 @@ impl Arguments {
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Result<Vec<T>, CommandError> {
         let items = self.lists(name).into_iter().rev().flatten();
-        items
-            .map(|item| parse(&item).map_err(|cause| invalid(name, &item, &cause)))
-            .collect()
+        items.map(|item| parse(&item).map_err(|cause| invalid(name, &item, &cause))).collect()
     }
 
     /// Returns the items of each repetition of the list flag `name`, in command-line order.
     pub(crate) fn lists(&self, name: &str) -> Vec<Vec<String>> {
-        let given = self
-            .given
-            .iter()
-            .filter(|(given, value)| *given == name && !value.is_empty());
+        let given = self.given.iter().filter(|(given, value)| *given == name && !value.is_empty());
         let mut values: Vec<_> = given.map(|(_, value)| value.as_str()).collect();
         if values.is_empty() {
             values.extend(self.text(name).filter(|text| !text.is_empty()));
@@ -268,9 +259,7 @@ impl Arguments {
 
     /// Returns the value of a flag that is a key or a prefix, in which `\xNN` stands for any byte.
     pub(crate) fn key(&self, name: &str) -> Result<Option<Vec<u8>>, CommandError> {
-        self.typed(name, |text| {
-            unescape(text).ok_or(r"a backslash must begin \\ or \xNN")
-        })
+        self.typed(name, |text| unescape(text).ok_or(r"a backslash must begin \\ or \xNN"))
     }
 
     /// Reads the file that `--identity` names.
@@ -305,9 +294,7 @@ impl Arguments {
     }
 
     fn has_key_flag(&self) -> bool {
-        KEY_FLAGS
-            .iter()
-            .any(|name| self.given(name).is_some_and(|value| !value.is_empty()))
+        KEY_FLAGS.iter().any(|name| self.given(name).is_some_and(|value| !value.is_empty()))
     }
 }
 
@@ -351,7 +338,5 @@ pub fn text(word: std::ffi::OsString) -> String {
 
 /// Returns the names and values of this process's environment variables.
 pub fn environment() -> Vec<(String, String)> {
-    std::env::vars_os()
-        .map(|(name, value)| (text(name), text(value)))
-        .collect()
+    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }

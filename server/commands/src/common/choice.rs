@@ -85,11 +85,7 @@ impl FailedEndpoint {
             Some(mistake) => mistake,
             None => cause(status) + &certificate_advice(&client.access, &url, status),
         };
-        Self {
-            url,
-            cause,
-            may_be_starting: is_refused(status),
-        }
+        Self { url, cause, may_be_starting: is_refused(status) }
     }
 }
 
@@ -101,19 +97,11 @@ pub(super) async fn choose(
 ) -> Result<Candidate, Vec<FailedEndpoint>> {
     let halftime = Instant::now() + dialer.access.timeout / 2;
     // The role of a sole endpoint decides nothing, and finding it out can take another request.
-    let preference = if endpoints.len() == 1 {
-        Preference::FirstListed
-    } else {
-        preference
-    };
+    let preference = if endpoints.len() == 1 { Preference::FirstListed } else { preference };
     let examine = async |position: usize| {
         let client = dialer.client(&Handle::current(), &endpoints[position]);
         let outcome = match within(dialer.access.timeout, rank(&client, preference)).await {
-            Ok(rank) => Ok(Candidate {
-                client,
-                rank,
-                position,
-            }),
+            Ok(rank) => Ok(Candidate { client, rank, position }),
             Err(status) => Err(FailedEndpoint::diagnose(&client, &status).await),
         };
         (position, outcome)
@@ -164,11 +152,7 @@ async fn rank(client: &Client, preference: Preference) -> Result<Rank, Status> {
         // Either auth hides the role, or the learner may be a replica, which serves all calls.
         _ => !refuses_as_learner(client).await,
     };
-    Ok(if is_suitable {
-        Rank::Suitable
-    } else {
-        Rank::Learner
-    })
+    Ok(if is_suitable { Rank::Suitable } else { Rank::Learner })
 }
 
 /// Returns the status of the member of `client`, or `None` if auth hides it. Fails if the member has no
@@ -195,10 +179,7 @@ pub(super) async fn probe(client: &Client) -> Result<Option<StatusResponse>, Sta
 
 /// Whether the member of `client` refuses calls because it is a learner. That refusal needs no login.
 async fn refuses_as_learner(client: &Client) -> bool {
-    let list = client
-        .cluster()
-        .member_list(client.request(MemberListRequest::default()))
-        .await;
+    let list = client.cluster().member_list(client.request(MemberListRequest::default())).await;
     list.is_err_and(|status| is_learners_refusal(&status))
 }
 

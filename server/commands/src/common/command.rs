@@ -111,11 +111,7 @@ impl Command {
         let (parsed, passed_on, names): (_, _, &[&str]) = match self.takes {
             Takes::Operands(names) => (words, &[][..], names),
             Takes::Subcommand(_) | Takes::OptionalOperand(_) | Takes::Between(..) => (words, &[], &[]),
-            Takes::Words
-                if words
-                    .iter()
-                    .any(|word| ["-h", "-help", "--help"].contains(&&**word)) =>
-            {
+            Takes::Words if words.iter().any(|word| ["-h", "-help", "--help"].contains(&&**word)) => {
                 return Ok(None);
             }
             Takes::Words => (&[], words, &[]),
@@ -183,9 +179,9 @@ impl Command {
         let row = |command: &Self| {
             let mut lines = shared_lines.iter();
             match lines.find(|(names, _)| names.split(", ").any(|name| name == command.name)) {
-                Some(&(names, summary)) => names
-                    .starts_with(command.name)
-                    .then(|| (names.to_owned(), summary)),
+                Some(&(names, summary)) => {
+                    names.starts_with(command.name).then(|| (names.to_owned(), summary))
+                }
                 None => Some((command.word().to_owned(), command.summary)),
             }
         };
@@ -196,11 +192,7 @@ impl Command {
     pub fn help(&self) -> String {
         let usage = ["Usage: kelson", self.name, self.synopsis].join(" ");
         let mut text = usage.replace("  ", " ").trim_end().to_owned() + "\n";
-        let about = if self.about.is_empty() {
-            self.summary
-        } else {
-            self.about
-        };
+        let about = if self.about.is_empty() { self.summary } else { self.about };
         for paragraph in about.lines() {
             text += &wrap(" ", paragraph);
         }
@@ -208,10 +200,7 @@ impl Command {
         let mut flags = self.flags();
         flags.retain(|flag| !flag.help.is_empty());
         let row = |flag: &Flag| {
-            let letter = flag
-                .letter
-                .map(|letter| format!("-{letter}, "))
-                .unwrap_or_default();
+            let letter = flag.letter.map(|letter| format!("-{letter}, ")).unwrap_or_default();
             (format!("{letter}--{} '{}'", flag.name, flag.default), flag.help)
         };
         text += &table("Flags", flags.iter().map(row).collect());
@@ -228,11 +217,7 @@ impl Command {
 fn table(heading: &str, rows: Vec<(String, &str)>) -> String {
     /// A longer name has its description in the next line.
     const NAME_COLUMNS_MAX: usize = 34;
-    let Some(width) = rows
-        .iter()
-        .map(|(name, _)| name.len().min(NAME_COLUMNS_MAX))
-        .max()
-    else {
+    let Some(width) = rows.iter().map(|(name, _)| name.len().min(NAME_COLUMNS_MAX)).max() else {
         return String::new();
     };
     let row = |(name, description): (String, &str)| match name.len() > width {

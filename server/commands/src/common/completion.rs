@@ -35,19 +35,11 @@ pub fn script(root: &Command, shell: &str) -> Option<String> {
 
 fn collect(root: &Command, command: &Command, all: &mut Vec<Choices>) {
     let words_of = |group: &Command| {
-        group
-            .subcommands()
-            .iter()
-            .map(|command| (command.word(), command.summary))
-            .collect::<Vec<_>>()
+        group.subcommands().iter().map(|command| (command.word(), command.summary)).collect::<Vec<_>>()
     };
     let mut flags: Vec<_> = match command.name {
-        "" => flags::all()
-            .map(|flag| (flag.name, flag.arity(), flag.usage))
-            .collect(),
-        _ => (command.flags().iter())
-            .map(|flag| (flag.name, flag.arity, flag.help))
-            .collect(),
+        "" => flags::all().map(|flag| (flag.name, flag.arity(), flag.usage)).collect(),
+        _ => (command.flags().iter()).map(|flag| (flag.name, flag.arity, flag.help)).collect(),
     };
     flags.retain(|(_, _, help)| !help.is_empty());
     flags.push(("help", Arity::Boolean, "Show the help."));
@@ -74,26 +66,13 @@ fn brief(description: &str) -> String {
 
 /// Returns all paths in apostrophes, separated by `separator`.
 fn paths(all: &[Choices], separator: &str) -> String {
-    all.iter()
-        .map(|choices| format!("'{}'", choices.path))
-        .collect::<Vec<_>>()
-        .join(separator)
+    all.iter().map(|choices| format!("'{}'", choices.path)).collect::<Vec<_>>().join(separator)
 }
 
 fn bash(all: &[Choices]) -> String {
     let case = |choices: &Choices| {
-        let words = choices
-            .words
-            .iter()
-            .map(|(word, _)| *word)
-            .collect::<Vec<_>>()
-            .join(" ");
-        let flags = choices
-            .flags
-            .iter()
-            .map(|(name, ..)| format!("--{name}"))
-            .collect::<Vec<_>>()
-            .join(" ");
+        let words = choices.words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(" ");
+        let flags = choices.flags.iter().map(|(name, ..)| format!("--{name}")).collect::<Vec<_>>().join(" ");
         format!("    '{}') words='{words}' flags='{flags}' ;;\n", choices.path)
     };
     format!(
@@ -121,18 +100,10 @@ complete -o default -F _kelson kelson
 fn zsh(all: &[Choices]) -> String {
     let case = |choices: &Choices| {
         let item = |word: &str, description| format!("\n        '{word}:{}'", brief(description));
-        let words: String = choices
-            .words
-            .iter()
-            .map(|(word, about)| item(word, about))
-            .collect();
-        let flags: String = (choices.flags.iter())
-            .map(|(name, _, about)| item(&format!("--{name}"), about))
-            .collect();
-        format!(
-            "    '{}')\n      choices=({words})\n      flags=({flags}) ;;\n",
-            choices.path
-        )
+        let words: String = choices.words.iter().map(|(word, about)| item(word, about)).collect();
+        let flags: String =
+            (choices.flags.iter()).map(|(name, _, about)| item(&format!("--{name}"), about)).collect();
+        format!("    '{}')\n      choices=({words})\n      flags=({flags}) ;;\n", choices.path)
     };
     format!(
         r#"#compdef kelson

@@ -75,9 +75,7 @@ pub fn access(arguments: &Arguments) -> Result<Access, CommandError> {
         self_signed: arguments.is_set("insecure-skip-tls-verify")?,
         ..TlsSettings::default()
     };
-    let token = text("auth-jwt-token")
-        .map(|token| token.trim().parse())
-        .transpose();
+    let token = text("auth-jwt-token").map(|token| token.trim().parse()).transpose();
     let dial_timeout = duration("dial-timeout")?;
     let keepalive = duration("keepalive-time")?.map(|time| time.max(KEEPALIVE_TIME_MIN));
     let access = Access {
@@ -87,9 +85,7 @@ pub fn access(arguments: &Arguments) -> Result<Access, CommandError> {
         keepalive: keepalive.zip(duration("keepalive-timeout")?),
         endpoints: endpoints(arguments, &mut tls)?,
         tls,
-        credentials: text("user")
-            .map(|user| credentials(user, text("password")))
-            .transpose()?,
+        credentials: text("user").map(|user| credentials(user, text("password"))).transpose()?,
     };
     if access.endpoints.iter().any(Url::is_tls) {
         warn_of_wrong_dates(&access.tls);
@@ -123,8 +119,7 @@ fn endpoints(arguments: &Arguments, tls: &mut TlsSettings) -> Result<Vec<Url>, C
     if !arguments.is_set("insecure-discovery")? {
         urls.retain(Url::is_tls);
         // A forged record can name any host, so its certificate must name the domain.
-        tls.allowed_hostnames
-            .push(domain.trim_end_matches('.').to_owned());
+        tls.allowed_hostnames.push(domain.trim_end_matches('.').to_owned());
     }
     if urls.is_empty() {
         failures.insert(0, format!("the SRV records of {domain} name no usable endpoint"));
@@ -190,16 +185,9 @@ pub(crate) fn named_endpoints(
     access: &Access,
 ) -> Result<Vec<NamedEndpoint>, CommandError> {
     if discovery_domain(arguments).is_none() {
-        return listed_endpoints(
-            arguments.lists("endpoints").into_iter().flatten(),
-            arguments,
-            &access.tls,
-        );
+        return listed_endpoints(arguments.lists("endpoints").into_iter().flatten(), arguments, &access.tls);
     }
-    let named = |url: &Url| NamedEndpoint {
-        name: url.to_string(),
-        url: url.clone(),
-    };
+    let named = |url: &Url| NamedEndpoint { name: url.to_string(), url: url.clone() };
     Ok(access.endpoints.iter().map(named).collect())
 }
 
@@ -295,10 +283,7 @@ pub(crate) async fn setup_mistake(url: &Url, error: &(dyn Error + Send + Sync + 
     if url.is_tls() {
         let is_plain = causes(error).any(|cause| cause.to_string().contains("InvalidContentType"));
         return is_plain.then(|| {
-            format!(
-                "the endpoint does not speak TLS; write it as {}",
-                with_scheme("http", "unix")
-            )
+            format!("the endpoint does not speak TLS; write it as {}", with_scheme("http", "unix"))
         });
     }
     if !is_broken(error) {

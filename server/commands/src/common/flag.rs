@@ -40,14 +40,7 @@ pub struct Flag {
 impl Flag {
     /// Returns a flag that takes a value.
     pub const fn value(name: &'static str, default: &'static str, help: &'static str) -> Self {
-        Self {
-            name,
-            letter: None,
-            arity: Arity::Valued,
-            default,
-            variable_prefix: None,
-            help,
-        }
+        Self { name, letter: None, arity: Arity::Valued, default, variable_prefix: None, help }
     }
 
     /// Returns a flag that may stand alone.

@@ -32,18 +32,14 @@ pub fn commands_for(group: &Command, word: &str) -> Vec<&'static str> {
         "" => Some(name),
         group_name => name.strip_prefix(group_name)?.strip_prefix(' '),
     };
-    let mut synonyms = SYNONYMS
-        .iter()
-        .filter(|(words, _)| words.contains(&word.as_str()));
+    let mut synonyms = SYNONYMS.iter().filter(|(words, _)| words.contains(&word.as_str()));
     if let Some(name) = synonyms.find_map(|(_, name)| within_group(name)) {
         return vec![name];
     }
     // The user may have left out the group, as in `kelson save`.
     let nested = group.subcommands().iter().flat_map(Command::subcommands);
     let namesakes = nested.filter(|command| command.word() == word);
-    let namesakes: Vec<_> = namesakes
-        .filter_map(|command| within_group(command.name))
-        .collect();
+    let namesakes: Vec<_> = namesakes.filter_map(|command| within_group(command.name)).collect();
     if !namesakes.is_empty() {
         return namesakes;
     }

@@ -36,9 +36,7 @@ pub(crate) fn ignore(_bytes: u64) {}
 
 /// Shows that work of unknown size is going on, until the result is dropped.
 pub fn spinner(label: &'static str) -> impl Sized {
-    let spinner = ProgressBar::new_spinner()
-        .with_message(label)
-        .with_finish(ProgressFinish::AndClear);
+    let spinner = ProgressBar::new_spinner().with_message(label).with_finish(ProgressFinish::AndClear);
     spinner.enable_steady_tick(Duration::from_millis(200));
     spinner
 }
@@ -52,11 +50,7 @@ pub struct Counted<W, F> {
 
 impl<W, F> Counted<W, F> {
     pub fn new(output: W, report: F) -> Self {
-        Self {
-            output,
-            report,
-            bytes: 0,
-        }
+        Self { output, report, bytes: 0 }
     }
 }
 

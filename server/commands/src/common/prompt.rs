@@ -16,16 +16,11 @@ pub(crate) fn read_password(prompt: &str) -> anyhow::Result<String> {
 }
 
 fn read_line(prompt: &str) -> io::Result<String> {
-    let _echo_guard = io::stdin()
-        .is_terminal()
-        .then(|| HiddenInput::prompt(prompt))
-        .transpose()?;
+    let _echo_guard = io::stdin().is_terminal().then(|| HiddenInput::prompt(prompt)).transpose()?;
     let mut line = String::new();
     // One byte at a time, so that the next line is left for the next command of a script.
     let input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    BufReader::with_capacity(1, input)
-        .take(LINE_BYTES_MAX)
-        .read_line(&mut line)?;
+    BufReader::with_capacity(1, input).take(LINE_BYTES_MAX).read_line(&mut line)?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 

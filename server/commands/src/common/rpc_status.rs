@@ -25,10 +25,7 @@ pub fn is_about_token(text: &str) -> bool {
 
 /// Whether a member has refused a call for its credentials, or for the lack of them.
 pub(crate) fn is_about_user(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated
-    )
+    matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated)
 }
 
 /// Whether a change that has failed with `status` may have taken effect, or may still do so.
@@ -40,9 +37,9 @@ pub(crate) fn has_unknown_outcome(status: &Status) -> bool {
         Code::Unavailable => text != ClientError::Unhealthy.text() && !is_no_leader(status),
         Code::Cancelled | Code::Internal => true,
         // etcd gives this code to some refusals, and to some timeouts.
-        Code::Unknown => ["timed out", "deadline exceeded", "canceled"]
-            .iter()
-            .any(|words| text.contains(words)),
+        Code::Unknown => {
+            ["timed out", "deadline exceeded", "canceled"].iter().any(|words| text.contains(words))
+        }
         _ => false,
     }
 }
@@ -64,10 +61,7 @@ mod tests {
     #[test]
     fn only_a_refusal_rules_out_that_a_change_takes_effect() {
         let is_unknown = |error: ClientError| {
-            has_unknown_outcome(&Status::new(
-                i32::from(error.code().number()).into(),
-                error.text(),
-            ))
+            has_unknown_outcome(&Status::new(i32::from(error.code().number()).into(), error.text()))
         };
         let timeouts = [
             ClientError::Timeout,

@@ -81,21 +81,13 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     drop(spinner);
     report(&outcome, output)?;
     if options.keys.ids().next().is_some() {
-        writeln!(
-            output,
-            "warning: etcd has no encryption at rest, so its files are plaintext"
-        )?;
+        writeln!(output, "warning: etcd has no encryption at rest, so its files are plaintext")?;
     }
     Ok(())
 }
 
 fn open_file(arguments: &Arguments, scratch: &Path) -> Result<Database, CommandError> {
-    let Input {
-        database,
-        rescue_report,
-        staleness,
-        ..
-    } = Input::open(arguments, scratch, false)?;
+    let Input { database, rescue_report, staleness, .. } = Input::open(arguments, scratch, false)?;
     if let Some(refusal) = staleness {
         return Err(anyhow::anyhow!(
             "{refusal}. That flag belongs to 'kelson snapshot export', whose file this command accepts"
@@ -118,18 +110,10 @@ fn command_line(arguments: &Arguments, is_undo: bool) -> String {
     words.extend(arguments.operands.iter().map(|file| absolute(file)));
     words.extend(is_undo.then(|| "--undo".to_owned()));
     for name in ["data-dir", "wal-dir", "from-wal-dir", "identity", KEY_FLAGS[0]] {
-        words.extend(
-            arguments
-                .supplied(name)
-                .map(|path| format!("--{name} {}", absolute(path))),
-        );
+        words.extend(arguments.supplied(name).map(|path| format!("--{name} {}", absolute(path))));
     }
     for name in ["quota-backend-bytes", "max-unpacked-bytes"] {
-        words.extend(
-            arguments
-                .supplied(name)
-                .map(|bytes| format!("--{name}={}", shell_word(bytes))),
-        );
+        words.extend(arguments.supplied(name).map(|bytes| format!("--{name}={}", shell_word(bytes))));
     }
     words.join(" ")
 }
@@ -148,35 +132,18 @@ fn report(outcome: &Outcome, output: &mut dyn Write) -> io::Result<()> {
             );
         }
         Outcome::Converted(left, kept) => {
-            let Left {
-                member_id,
-                cluster_id,
-                revision,
-                bytes,
-                learners,
-                ..
-            } = *left;
-            let member = describe_member(&Some(Identity {
-                member_id,
-                cluster_id,
-            }));
+            let Left { member_id, cluster_id, revision, bytes, learners, .. } = *left;
+            let member = describe_member(&Some(Identity { member_id, cluster_id }));
             let (term, index) = left.position;
             writeln!(output, "{member}: revision {revision}, {bytes} bytes")?;
             writeln!(output, "last entry: term {term}, index {index}")?;
             if learners > 1 {
-                writeln!(
-                    output,
-                    "warning: etcd 3.6 and later start only with --max-learners={learners}"
-                )?;
+                writeln!(output, "warning: etcd 3.6 and later start only with --max-learners={learners}")?;
             }
             Some(kept)
         }
         Outcome::PutBack { identity, kept, loss } => {
-            writeln!(
-                output,
-                "{}: put back the files from before the adoption",
-                describe_member(identity)
-            )?;
+            writeln!(output, "{}: put back the files from before the adoption", describe_member(identity))?;
             if let Some(Loss { etcd, kelson }) = loss {
                 let [etcd, kelson] = [etcd, kelson]
                     .map(|revision| revision.map_or("unknown".to_owned(), |revision| revision.to_string()));
@@ -189,7 +156,6 @@ fn report(outcome: &Outcome, output: &mut dyn Write) -> io::Result<()> {
             kept.as_ref()
         }
     };
-    kept_dir.map_or(Ok(()), |directory| {
-        writeln!(output, "Kelson's files are kept in {}", directory.display())
-    })
+    kept_dir
+        .map_or(Ok(()), |directory| writeln!(output, "Kelson's files are kept in {}", directory.display()))
 }

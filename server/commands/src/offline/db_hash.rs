@@ -30,9 +30,7 @@ pub const COMMAND: Command = Command {
 /// Prints the state at the newest committed entry, or at the one that the flags name, as one line of JSON.
 /// The tables are counted as a checkpoint at that entry leaves them, whatever had been written of it.
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let to = arguments
-        .typed("to-index", plain::<u64>)?
-        .map_or(u64::MAX, |index| index.saturating_add(1));
+    let to = arguments.typed("to-index", plain::<u64>)?.map_or(u64::MAX, |index| index.saturating_add(1));
     let revision = arguments.required("rev", plain::<i64>)?;
     let member = Member::open(arguments)?;
     let (store, checkpoint) = member.log.replay(member.disk.clone(), &member.database, to)?;

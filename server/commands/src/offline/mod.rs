@@ -27,11 +27,7 @@ use kelson_member::data::data_dir::{self, Identity};
 /// The flags that name the member.
 const DIRECTORIES: &[Flag] = &[
     Flag::value("data-dir", "", "Data directory of the member."),
-    Flag::value(
-        "wal-dir",
-        "",
-        "WAL directory, if it is outside the data directory.",
-    ),
+    Flag::value("wal-dir", "", "WAL directory, if it is outside the data directory."),
 ];
 
 /// The data of one member, opened for reading.
@@ -61,12 +57,6 @@ impl Member {
                 path.display()
             ));
         }
-        Ok(Self {
-            data_dir,
-            identity,
-            disk,
-            log,
-            database,
-        })
+        Ok(Self { data_dir, identity, disk, log, database })
     }
 }

@@ -92,34 +92,22 @@ pub(super) fn raft_request(command: &Command) -> InternalRaftRequest {
         Command::DeleteRange(command) => request.delete_range = Some(delete_range(command)),
         Command::Txn(command) => request.txn = Some(txn(command)),
         Command::Compact { revision } => {
-            request.compaction = Some(pb::CompactionRequest {
-                revision: *revision,
-                ..Default::default()
-            });
+            request.compaction = Some(pb::CompactionRequest { revision: *revision, ..Default::default() });
         }
         Command::LeaseGrant { id, ttl } => {
             request.lease_grant = Some(pb::LeaseGrantRequest { id: *id, ttl: *ttl });
         }
         Command::LeaseRevoke { id, .. } => request.lease_revoke = Some(pb::LeaseRevokeRequest { id: *id }),
-        Command::Alarm {
-            action,
-            member,
-            alarm,
-        } => request.alarm = Some(alarm_request(*action, *member, *alarm)),
+        Command::Alarm { action, member, alarm } => {
+            request.alarm = Some(alarm_request(*action, *member, *alarm))
+        }
         Command::QuotaExceeded { member } => {
             request.alarm = Some(alarm_request(AlarmAction::Activate, *member, AlarmKind::NoSpace));
         }
-        Command::PublishMember {
-            id,
-            name,
-            client_urls,
-        } => {
+        Command::PublishMember { id, name, client_urls } => {
             request.cluster_member_attr_set = Some(ClusterMemberAttrSetRequest {
                 member_id: *id,
-                member_attributes: Some(Attributes {
-                    name: name.clone(),
-                    client_urls: client_urls.clone(),
-                }),
+                member_attributes: Some(Attributes { name: name.clone(), client_urls: client_urls.clone() }),
             });
         }
         Command::ClusterVersion { version } => {
@@ -196,9 +184,7 @@ fn operation(operation: &TxnOp) -> pb::RequestOp {
         TxnOp::DeleteRange(inner) => Request::RequestDeleteRange(delete_range(inner)),
         TxnOp::Txn(inner) => Request::RequestTxn(txn(inner)),
     };
-    pb::RequestOp {
-        request: Some(request),
-    }
+    pb::RequestOp { request: Some(request) }
 }
 
 fn compare(compare: &Compare) -> pb::Compare {
@@ -239,11 +225,7 @@ fn alarm_request(action: AlarmAction, member: u64, alarm: AlarmKind) -> pb::Alar
         AlarmKind::NoSpace => pb::AlarmType::Nospace,
         AlarmKind::Corrupt => pb::AlarmType::Corrupt,
     };
-    pb::AlarmRequest {
-        action: action.into(),
-        member_id: member,
-        alarm: alarm.into(),
-    }
+    pb::AlarmRequest { action: action.into(), member_id: member, alarm: alarm.into() }
 }
 
 #[cfg(test)]
@@ -291,19 +273,13 @@ mod tests {
         let txn = Txn {
             compares: vec![
                 compare(CompareResult::Less, CompareOperand::Lease(4)),
-                compare(
-                    CompareResult::NotEqual,
-                    CompareOperand::Value(Bytes::from_static(b"w")),
-                ),
+                compare(CompareResult::NotEqual, CompareOperand::Value(Bytes::from_static(b"w"))),
                 compare(CompareResult::Always, CompareOperand::Mod(2)),
                 compare(CompareResult::Equal, CompareOperand::Unknown),
             ],
             success: vec![
                 TxnOp::Put(put),
-                TxnOp::Txn(Txn {
-                    failure: vec![TxnOp::Range(read)],
-                    ..Txn::default()
-                }),
+                TxnOp::Txn(Txn { failure: vec![TxnOp::Range(read)], ..Txn::default() }),
             ],
             failure: vec![TxnOp::DeleteRange(delete)],
         };
@@ -314,10 +290,7 @@ mod tests {
     #[test]
     fn the_other_commands_keep_what_etcd_has_a_field_for() {
         let grant = through_the_wire(&Command::LeaseGrant { id: -3, ttl: 60 });
-        assert_eq!(
-            grant.lease_grant.map(|grant| (grant.id, grant.ttl)),
-            Some((-3, 60))
-        );
+        assert_eq!(grant.lease_grant.map(|grant| (grant.id, grant.ttl)), Some((-3, 60)));
         let publish = through_the_wire(&Command::PublishMember {
             id: 5,
             name: "five".into(),

@@ -36,9 +36,7 @@ pub const COMMAND: Command = Command {
 /// Prints the entries that the flags ask for, and on the side which ones there are.
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let from = arguments.required("from-index", plain::<u64>)?;
-    let to = arguments
-        .typed("to-index", plain::<u64>)?
-        .map_or(u64::MAX, |index| index.saturating_add(1));
+    let to = arguments.typed("to-index", plain::<u64>)?.map_or(u64::MAX, |index| index.saturating_add(1));
     let includes_uncommitted = arguments.is_set("all")?;
     let member = Member::open(arguments)?;
     let log = &member.log;
@@ -49,16 +47,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         log.first(),
         text(log.last()),
         text(log.committed()),
-        text(
-            log.vote()?
-                .map(|(term, candidate)| format!("{term} for {candidate:x}"))
-        ),
+        text(log.vote()?.map(|(term, candidate)| format!("{term} for {candidate:x}"))),
     ));
-    let end = if includes_uncommitted {
-        log.last()
-    } else {
-        log.committed()
-    };
+    let end = if includes_uncommitted { log.last() } else { log.committed() };
     let end = end.map_or(0, |at| at.index + 1);
     let mut written = Ok(());
     log.for_each(from.max(log.first()), end.min(to), |entry| {
@@ -113,11 +104,7 @@ fn command(proposal: &Proposal) -> Value {
         value["change"] = format!("{change:?}").into();
     }
     // etcd's message has no place for it.
-    if let command::Command::LeaseRevoke {
-        expiry_term: Some(term),
-        ..
-    } = &proposal.command
-    {
+    if let command::Command::LeaseRevoke { expiry_term: Some(term), .. } = &proposal.command {
         value["expiry_term"] = (*term).into();
     }
     value

@@ -133,8 +133,7 @@ impl Cluster {
         let mut sites = std::mem::take(&mut self.sites);
         observe::refresh(&mut sites, &self.context());
         self.sites = sites;
-        self.deployments
-            .observe(&mut self.sites, &self.layout.quoted_path);
+        self.deployments.observe(&mut self.sites, &self.layout.quoted_path);
     }
 
     /// Gives the record of deployments to each locked machine that has another. A failure is only a warning,
@@ -182,11 +181,9 @@ impl Cluster {
         });
         let report = |(site, answer): (&Site, Answer)| match answer {
             Answer::Report { report, .. } if report.name == site.member.name => Ok(report),
-            Answer::Report { report, .. } => Err(anyhow!(
-                "{} answers at the URL of {}",
-                report.name,
-                site.member.name
-            )),
+            Answer::Report { report, .. } => {
+                Err(anyhow!("{} answers at the URL of {}", report.name, site.member.name))
+            }
             Answer::Waits(wait) => {
                 let (finding, _remedy) = wait.explain();
                 Err(anyhow!("{} is unhealthy: {finding}", site.member.name))
@@ -202,12 +199,8 @@ impl Cluster {
     /// Connects to each member both directly and through ssh. A member remembers the last client certificate
     /// from each address. Without this, it would list the workstation's old certificate for an unused route.
     pub(super) fn connect_on_all_routes(&self) {
-        let routes: Vec<_> = self
-            .sites
-            .iter()
-            .filter(|site| site.remote.is_ok())
-            .flat_map(Site::routes)
-            .collect();
+        let routes: Vec<_> =
+            self.sites.iter().filter(|site| site.remote.is_ok()).flat_map(Site::routes).collect();
         let api = &self.api;
         concurrently(routes, |url| drop(api.ask(&[url])));
     }
@@ -223,10 +216,8 @@ impl Cluster {
         );
         let premature_credentials =
             || observe::premature_credentials(&self.sites, &self.credentials, &self.layout.quoted_path);
-        let rejecting_sites = self
-            .sites
-            .iter()
-            .filter(|site| site.is_rejecting() && site.intent != Intent::Leave);
+        let rejecting_sites =
+            self.sites.iter().filter(|site| site.is_rejecting() && site.intent != Intent::Leave);
         World {
             directory: self.layout.quoted_path.clone(),
             has_static_pods: self.layout.has_static_pods(),
@@ -253,9 +244,7 @@ impl Cluster {
     /// An outdated copy of the cluster directory still lists that machine. Without these lines, the machine
     /// would not reveal that the copy is outdated, and `pull` would not find the member's new machine.
     fn write_membership_changes(&mut self, machine: usize) -> anyhow::Result<()> {
-        let lines = self
-            .directory_log()
-            .only(|change| matches!(change, Change::Member { .. }));
+        let lines = self.directory_log().only(|change| matches!(change, Change::Member { .. }));
         let site = &mut self.sites[machine];
         if site.intent != Intent::Leave || lines.without(&site.facts.trust_log).is_empty() {
             return Ok(());
@@ -273,12 +262,7 @@ impl Cluster {
     }
 
     fn context(&self) -> Context<'_> {
-        Context {
-            api: &self.api,
-            binary: &self.binary,
-            directory: &self.layout.quoted_path,
-            now: self.now(),
-        }
+        Context { api: &self.api, binary: &self.binary, directory: &self.layout.quoted_path, now: self.now() }
     }
 
     /// Reads the same members again, with the changes that are planned in `directory`.
@@ -287,8 +271,7 @@ impl Cluster {
         for (site, member) in self.sites.iter_mut().zip(&self.layout.members) {
             site.set_wanted(member.clone());
         }
-        self.deployments
-            .observe(&mut self.sites, &self.layout.quoted_path);
+        self.deployments.observe(&mut self.sites, &self.layout.quoted_path);
         Ok(())
     }
 
@@ -384,9 +367,7 @@ impl Cluster {
             }
             Step::RemoveMember(ref entry) => {
                 let url = &self.serving_site(world, Some(&entry.id)).urls().grpc;
-                self.api
-                    .remove_member(url, &entry.id)
-                    .map_err(StepError::NotYet)?;
+                self.api.remove_member(url, &entry.id).map_err(StepError::NotYet)?;
             }
             Step::UpdateMember(machine) => {
                 let site = &self.sites[machine];
@@ -435,15 +416,11 @@ impl Cluster {
     /// Returns the site of a serving member, preferably the leader. It is never the member with the id
     /// `excluded_id`, which could exit upon its own removal before it responds.
     fn serving_site(&self, world: &World, excluded_id: Option<&str>) -> &Site {
-        let views = self
-            .sites
-            .iter()
-            .zip(&world.machines)
-            .filter_map(|(site, machine)| {
-                let serving_host = machine.host().filter(|host| host.is_serving())?;
-                let view = serving_host.view.as_ref()?;
-                Some((site, view))
-            });
+        let views = self.sites.iter().zip(&world.machines).filter_map(|(site, machine)| {
+            let serving_host = machine.host().filter(|host| host.is_serving())?;
+            let view = serving_host.view.as_ref()?;
+            Some((site, view))
+        });
         let candidates = views.filter(|(_, view)| Some(view.identity.member_id.as_str()) != excluded_id);
         let best_candidate = candidates.max_by_key(|(site, view)| (view.is_leader, site.member.role));
         let (site, _) = best_candidate.expect("the members change only while a quorum serves");
@@ -517,9 +494,9 @@ impl Cluster {
             ]);
         }
         let own_settings = String::from_utf8_lossy(&member.files[MEMBER_SETTINGS]).into_owned();
-        let settings = overrides.iter().try_fold(own_settings, |text, (name, value)| {
-            environment::with_setting(&text, name, value)
-        })?;
+        let settings = overrides
+            .iter()
+            .try_fold(own_settings, |text, (name, value)| environment::with_setting(&text, name, value))?;
         let release = self.sites[machine].on_machine(|remote, member| remote.force(member, &settings))?;
         lines.push(describe_revision(&name, &release, keeps_revision));
         let now = self.now();
@@ -535,10 +512,7 @@ impl Cluster {
         let site = &mut self.sites[machine];
         let mut flags = vec![
             format!("--name={}", site.member.name),
-            format!(
-                "--initial-advertise-peer-urls={}",
-                site.member.peer_urls.join(",")
-            ),
+            format!("--initial-advertise-peer-urls={}", site.member.peer_urls.join(",")),
             format!("--initial-cluster={}", restore.members),
             format!("--initial-cluster-token={}", restore.token),
             format!("--new-revision={}", restore.revision),

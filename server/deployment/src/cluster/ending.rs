@@ -43,37 +43,24 @@ pub(super) fn revert_failed_settings(
     };
     let mut failed_lines = example.wanted.log().without(&example.facts.trust_log);
     if !is_stopped {
-        failed_lines = cluster
-            .sites
-            .iter()
-            .fold(failed_lines, |lines, site| lines.without(&site.facts.trust_log));
+        failed_lines =
+            cluster.sites.iter().fold(failed_lines, |lines, site| lines.without(&site.facts.trust_log));
     }
     let mut directory = Directory::open(&cluster.root)?;
     let mut variables = BTreeSet::new();
     for site in cluster.sites.iter().filter(|site| site.intent != Intent::Leave) {
         let facts = &Some(site).filter(is_readable).unwrap_or(example).facts;
         let name = &site.wanted.name;
-        let lines = failed_lines
-            .without(&facts.trust_log)
-            .only(|change| matches!(change, Change::Set { .. }));
+        let lines =
+            failed_lines.without(&facts.trust_log).only(|change| matches!(change, Change::Set { .. }));
         for change in lines.changes() {
             if let Change::Set { variable } = change {
-                let former_value = facts
-                    .settings
-                    .as_ref()
-                    .and_then(|settings| settings.get(variable));
-                environment::set(
-                    &mut directory,
-                    name,
-                    variable,
-                    former_value.map_or("", String::as_str),
-                )?;
+                let former_value = facts.settings.as_ref().and_then(|settings| settings.get(variable));
+                environment::set(&mut directory, name, variable, former_value.map_or("", String::as_str))?;
                 variables.insert(variable.to_owned());
             }
         }
-        Log::read(&directory, name)?
-            .without(&lines)
-            .write(&mut directory, name);
+        Log::read(&directory, name)?.without(&lines).write(&mut directory, name);
     }
     directory.commit()?;
     Ok(variables)
@@ -82,33 +69,18 @@ pub(super) fn revert_failed_settings(
 /// Returns the flag of a certificate or a bundle among the files of `member`, if `report` shows other
 /// certificates for it.
 pub(super) fn unloaded_flag<'a>(member: &DesiredMember, report: &'a Report) -> Option<&'a str> {
-    let mut flags = report
-        .certificates
-        .iter()
-        .map(|certificate| certificate.flag.as_str());
+    let mut flags = report.certificates.iter().map(|certificate| certificate.flag.as_str());
     flags.find(|flag| {
         let variable = format!("ETCD_{}", flag.to_uppercase().replace('-', "_"));
-        let Some(contents) = member
-            .flattened
-            .get(&variable)
-            .and_then(|path| member.file_at(path))
-        else {
+        let Some(contents) = member.flattened.get(&variable).and_then(|path| member.file_at(path)) else {
             return false;
         };
         let blocks = pem::read(contents).unwrap_or_default();
         let certificates = blocks.iter().filter(|block| block.kind() == Kind::Certificate);
-        let wanted: BTreeSet<_> = certificates
-            .take(FINGERPRINTS_MAX)
-            .map(|block| fingerprint(&block.der))
-            .collect();
-        let loaded = report
-            .certificates
-            .iter()
-            .filter(|certificate| certificate.flag == *flag);
-        loaded
-            .flat_map(|certificate| certificate.fingerprints.clone())
-            .collect::<BTreeSet<_>>()
-            != wanted
+        let wanted: BTreeSet<_> =
+            certificates.take(FINGERPRINTS_MAX).map(|block| fingerprint(&block.der)).collect();
+        let loaded = report.certificates.iter().filter(|certificate| certificate.flag == *flag);
+        loaded.flat_map(|certificate| certificate.fingerprints.clone()).collect::<BTreeSet<_>>() != wanted
     })
 }
 
@@ -119,43 +91,33 @@ pub(super) fn await_renewed_certificates(cluster: &mut Cluster, run_state: &RunS
     let has_outdated_advice = |cluster: &Cluster| {
         let reports = || cluster.sites.iter().filter_map(Site::report);
         let changed_sites = run_state.changed.iter().map(|index| &cluster.sites[*index]);
-        changed_sites
-            .filter_map(|site| Some((site, site.report()?)))
-            .any(|(site, own_report)| {
-                let expires = own_report
-                    .certificates
+        changed_sites.filter_map(|site| Some((site, site.report()?))).any(|(site, own_report)| {
+            let expires = own_report
+                .certificates
+                .iter()
+                .any(|certificate| is_about_to_expire(own_report, certificate.expiry_ms));
+            // The earliest expiry comes first. Peers pass it on in whole seconds.
+            let own_expiry = own_report.certificates.first().map(|certificate| certificate.expiry_ms / 1000);
+            let has_outdated_entry = |report: &Report| {
+                let entry = report
+                    .members
                     .iter()
-                    .any(|certificate| is_about_to_expire(own_report, certificate.expiry_ms));
-                // The earliest expiry comes first. Peers pass it on in whole seconds.
-                let own_expiry = own_report
-                    .certificates
-                    .first()
-                    .map(|certificate| certificate.expiry_ms / 1000);
-                let has_outdated_entry = |report: &Report| {
-                    let entry = report
-                        .members
-                        .iter()
-                        .find(|member| member.id == own_report.member_id && member.is_connected);
-                    let expiry_ms = entry.and_then(|member| member.certificate_expiry_ms);
-                    expiry_ms.is_some_and(|expiry_ms| {
-                        is_about_to_expire(report, expiry_ms) && Some(expiry_ms / 1000) != own_expiry
-                    })
-                };
-                (expires && unloaded_flag(&site.member, own_report).is_some())
-                    || reports().any(has_outdated_entry)
-            })
+                    .find(|member| member.id == own_report.member_id && member.is_connected);
+                let expiry_ms = entry.and_then(|member| member.certificate_expiry_ms);
+                expiry_ms.is_some_and(|expiry_ms| {
+                    is_about_to_expire(report, expiry_ms) && Some(expiry_ms / 1000) != own_expiry
+                })
+            };
+            (expires && unloaded_flag(&site.member, own_report).is_some())
+                || reports().any(has_outdated_entry)
+        })
     };
     let deadline = cluster.now() + RELOAD_TIMEOUT;
     while has_outdated_advice(cluster) && cluster.now() < deadline {
         pause();
         cluster.refresh();
     }
-    if !run_state.changed.is_empty()
-        && cluster
-            .sites
-            .iter()
-            .filter_map(Site::report)
-            .any(has_expiring_client)
+    if !run_state.changed.is_empty() && cluster.sites.iter().filter_map(Site::report).any(has_expiring_client)
     {
         cluster.connect_on_all_routes();
     }
@@ -170,17 +132,10 @@ fn has_expiring_client(report: &Report) -> bool {
 pub(super) fn call_doctor(cluster: &Cluster, world: &World) -> Result<(), CommandError> {
     let sites = cluster.sites.iter().zip(&world.machines);
     let running_sites = sites.filter(|(_, machine)| machine.host().is_some_and(HostState::is_running));
-    let mut words: Vec<_> = running_sites
-        .map(|(site, _)| format!("--endpoints={}", site.urls().http))
-        .collect();
+    let mut words: Vec<_> =
+        running_sites.map(|(site, _)| format!("--endpoints={}", site.urls().http)).collect();
     let access = &cluster.credentials.access;
-    words.extend(
-        access
-            .tls
-            .trusted_ca_file
-            .iter()
-            .map(|path| format!("--cacert={}", path.display())),
-    );
+    words.extend(access.tls.trusted_ca_file.iter().map(|path| format!("--cacert={}", path.display())));
     if let Some(pair) = &access.tls.key_pair {
         words.extend([
             format!("--cert={}", pair.certificate.display()),
@@ -191,9 +146,7 @@ pub(super) fn call_doctor(cluster: &Cluster, world: &World) -> Result<(), Comman
     if let Some((user, password)) = &access.credentials {
         words.extend([format!("--user={user}"), format!("--password={password}")]);
     }
-    let arguments = doctor::COMMAND
-        .parse(&words, &[])?
-        .expect("no word asks for help");
+    let arguments = doctor::COMMAND.parse(&words, &[])?.expect("no word asks for help");
     match doctor::examine(&arguments, cluster.server_hosts()) {
         Err(CommandError::Reported) => Ok(()),
         result => result,

@@ -84,9 +84,8 @@ impl Simulation {
             .hosts()
             .filter_map(|host| Some((host.is_serving(), host.view.as_ref()?)))
             .max_by_key(|(is_serving, view)| (*is_serving, view.applied_index));
-        let identity = newest_report
-            .map(|(_, view)| &view.identity)
-            .or(world.hosts().find_map(HostState::identity));
+        let identity =
+            newest_report.map(|(_, view)| &view.identity).or(world.hosts().find_map(HostState::identity));
         let is_listed = |machine: &Machine| match machine.intent {
             // A joining machine is a member already if an interrupted run has given it data.
             Intent::Join if goal.recovery != Some(Recovery::Force) => {
@@ -95,14 +94,8 @@ impl Simulation {
             // A new cluster starts without its replicas, which are added afterwards.
             _ => !(world.lacks_bootstrap_record && machine.role == Role::Replica),
         };
-        let members_from_directory = || {
-            world
-                .machines
-                .iter()
-                .filter(|machine| is_listed(machine))
-                .map(entry_for)
-                .collect()
-        };
+        let members_from_directory =
+            || world.machines.iter().filter(|machine| is_listed(machine)).map(entry_for).collect();
         let has_quorum = world.hosts().any(HostState::is_serving);
         let is_healthy = |host: &HostState| {
             host.is_serving()
@@ -112,9 +105,7 @@ impl Simulation {
         let machines = world.machines.iter().enumerate();
         Self {
             world: world.clone(),
-            cluster_id: identity
-                .map(|identity| identity.cluster_id.clone())
-                .unwrap_or_default(),
+            cluster_id: identity.map(|identity| identity.cluster_id.clone()).unwrap_or_default(),
             members: newest_report.map_or_else(members_from_directory, |(_, view)| view.members.clone()),
             healthy: machines
                 .filter(|(_, machine)| machine.host().is_some_and(is_healthy))
@@ -140,11 +131,8 @@ impl Simulation {
             }
             Step::AddMember(machine) => {
                 let entry = entry_for(&self.world.machines[machine]);
-                let suffrage = if entry.suffrage == Suffrage::Voter {
-                    Suffrage::Joining
-                } else {
-                    entry.suffrage
-                };
+                let suffrage =
+                    if entry.suffrage == Suffrage::Voter { Suffrage::Joining } else { entry.suffrage };
                 self.members.push(Entry {
                     // A member has no name until its first start.
                     name: String::new(),
@@ -180,14 +168,8 @@ impl Simulation {
                     .iter()
                     .filter(|machine| machine.host().and_then(HostState::identity).is_some());
                 self.members = machines_with_data.map(entry_for).collect();
-                let identity = self
-                    .world
-                    .machines
-                    .iter()
-                    .find_map(|machine| machine.host()?.identity());
-                self.cluster_id = identity
-                    .map(|identity| identity.cluster_id.clone())
-                    .unwrap_or_default();
+                let identity = self.world.machines.iter().find_map(|machine| machine.host()?.identity());
+                self.cluster_id = identity.map(|identity| identity.cluster_id.clone()).unwrap_or_default();
             }
             Step::Force(_) => {}
         }
@@ -251,27 +233,17 @@ impl Simulation {
     fn give_data(&mut self, machine: usize, member_id: String) {
         let cluster_id = self.cluster_id.clone();
         self.host(machine).was_removed = false;
-        self.host(machine).data = Data::Of(Identity {
-            cluster_id,
-            member_id,
-        });
+        self.host(machine).data = Data::Of(Identity { cluster_id, member_id });
     }
 
     /// Simulates a wait: every working member starts serving if there is a quorum, and otherwise reports that
     /// it needs one.
     fn settle(&mut self) {
-        let identities = self
-            .healthy
-            .iter()
-            .filter_map(|index| self.world.machines[*index].host()?.identity());
+        let identities =
+            self.healthy.iter().filter_map(|index| self.world.machines[*index].host()?.identity());
         let running_ids: BTreeSet<_> = identities.map(|identity| identity.member_id.clone()).collect();
-        self.members
-            .iter_mut()
-            .for_each(|entry| entry.is_connected |= running_ids.contains(&entry.id));
-        let voters = self
-            .members
-            .iter()
-            .filter(|entry| entry.suffrage == Suffrage::Voter);
+        self.members.iter_mut().for_each(|entry| entry.is_connected |= running_ids.contains(&entry.id));
+        let voters = self.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter);
         let connected_voters = voters.clone().filter(|entry| entry.is_connected).count();
         let has_quorum = 2 * connected_voters > voters.count();
         for machine in self.healthy.clone() {
@@ -308,11 +280,7 @@ fn entry_for(machine: &Machine) -> Entry {
         ),
         name: machine.name.clone(),
         peer_urls: machine.peer_urls.clone(),
-        suffrage: if machine.role == Role::Replica {
-            Suffrage::Learner
-        } else {
-            Suffrage::Voter
-        },
+        suffrage: if machine.role == Role::Replica { Suffrage::Learner } else { Suffrage::Voter },
         is_connected: false,
     }
 }

@@ -28,11 +28,8 @@ const CLIENTS_MAX: usize = 10;
 
 /// Returns the lines about the plan `forecast`, which begins in `world`.
 pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> Vec<String> {
-    let reachable_sites = cluster
-        .sites
-        .iter()
-        .zip(&world.machines)
-        .filter(|(_, machine)| machine.host().is_some());
+    let reachable_sites =
+        cluster.sites.iter().zip(&world.machines).filter(|(_, machine)| machine.host().is_some());
     let sites: Vec<_> = reachable_sites.map(|(site, _)| site).collect();
     let mut lines = clients_after_restart(&sites, forecast);
     lines.extend(undelivered(&sites, &world.directory));
@@ -41,11 +38,7 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     lines.extend(lost_revocation(&sites, &world.directory));
     lines.extend(after_forced_start(&sites, forecast));
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
-    lines.extend(replaced_flags(
-        sites
-            .iter()
-            .map(|site| (&site.member.variables, &site.facts.unit)),
-    ));
+    lines.extend(replaced_flags(sites.iter().map(|site| (&site.member.variables, &site.facts.unit))));
     lines.extend(remote_api_servers(&sites, forecast));
     let gets_binary = |(step, world): &(Step, World)| {
         let has_binary = |host: &HostState| host.outdated.iter().any(|item| item == THE_BINARY);
@@ -74,12 +67,7 @@ pub(super) fn replaced_flags<'a>(members: impl Iterator<Item = (&'a Variables, &
 /// Returns a line if a recovery of static pods cannot restart the kube-apiservers, because they are
 /// elsewhere.
 fn remote_api_servers(sites: &[&Site], forecast: &Forecast) -> Option<String> {
-    let is_external = |site: &&Site| {
-        site.facts
-            .pod
-            .as_ref()
-            .is_some_and(|pod| pod.api_server.is_none())
-    };
+    let is_external = |site: &&Site| site.facts.pod.as_ref().is_some_and(|pod| pod.api_server.is_none());
     let replaces_data = |(step, _): &(Step, World)| matches!(step, Step::Restore(_) | Step::Force(_));
     (sites.iter().all(is_external) && forecast.steps.iter().any(replaces_data)).then(|| {
         "These nodes run no kube-apiserver. Stop the control plane before this command, and start it afterwards, so \
@@ -110,19 +98,11 @@ pub(super) fn of_directory(directory: &Directory, quoted_path: &str, replaces_ca
 /// Returns a file of keys that the group or all users can read, as they can after a checkout by git.
 fn exposed_key(directory: &Directory) -> Option<String> {
     const GROUP_AND_OTHERS: [(u32, u32); 2] = [(0o040, 0o010), (0o004, 0o001)];
-    let mode = |path: &Path| {
-        path.metadata()
-            .map_or(0, |metadata| metadata.permissions().mode())
-    };
+    let mode = |path: &Path| path.metadata().map_or(0, |metadata| metadata.permissions().mode());
     let mut paths = directory.tree(".").ok()?;
     paths.retain(|path| path.ends_with(".key") || path.ends_with(".keys"));
     paths.into_iter().find(|path| {
-        let folders = || {
-            Path::new(path)
-                .ancestors()
-                .skip(1)
-                .map(|folder| directory.root().join(folder))
-        };
+        let folders = || Path::new(path).ancestors().skip(1).map(|folder| directory.root().join(folder));
         GROUP_AND_OTHERS.iter().any(|(read, search)| {
             mode(&directory.path(path)) & read != 0 && folders().all(|folder| mode(&folder) & search != 0)
         })
@@ -132,22 +112,14 @@ fn exposed_key(directory: &Directory) -> Option<String> {
 /// Returns one line for the settings and files that the command leaves different from the cluster directory.
 fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
     let mut members_by_items = BTreeMap::<_, Vec<_>>::new();
-    for site in sites
-        .iter()
-        .filter(|site| site.intent.is_managed() && site.was_installed)
-    {
+    for site in sites.iter().filter(|site| site.intent.is_managed() && site.was_installed) {
         let items = site.undelivered_items();
         if !items.is_empty() {
-            members_by_items
-                .entry(items.join(", "))
-                .or_default()
-                .push(site.member.name.as_str());
+            members_by_items.entry(items.join(", ")).or_default().push(site.member.name.as_str());
         }
     }
-    let differences: Vec<_> = members_by_items
-        .iter()
-        .map(|(items, names)| format!("{items} on {}", names.join(", ")))
-        .collect();
+    let differences: Vec<_> =
+        members_by_items.iter().map(|(items, names)| format!("{items} on {}", names.join(", "))).collect();
     (!differences.is_empty()).then(|| {
         format!(
             "This command does not deploy these differences from the cluster directory: {}. To keep the \
@@ -164,11 +136,7 @@ fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String
         site.intent.is_managed()
             && site.facts.is_running
             && !site.final_scope().has_file(&site.wanted, revocation::FILE)
-            && site
-                .member
-                .log()
-                .client_not_revoked_in(&site.facts.trust_log)
-                .is_some()
+            && site.member.log().client_not_revoked_in(&site.facts.trust_log).is_some()
     };
     let recipients: Vec<_> = sites.iter().filter(gets_revocations).collect();
     let names: Vec<_> = recipients.iter().map(|site| site.member.name.as_str()).collect();
@@ -189,10 +157,7 @@ fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String
 
 /// Returns a line for each healthy member that accepts a revoked client, and that the command leaves alone.
 fn revocations_on_skipped_members(world: &World) -> impl Iterator<Item = String> {
-    let skipped_machines = world
-        .machines
-        .iter()
-        .filter(|machine| machine.intent == Intent::Skip);
+    let skipped_machines = world.machines.iter().filter(|machine| machine.intent == Intent::Skip);
     skipped_machines.filter_map(|machine| {
         let host = machine.host().filter(|host| host.is_serving())?;
         Some(format!(
@@ -238,14 +203,10 @@ fn after_forced_start(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
 }
 
 fn unfinished_key_rotation(sites: &[&Site], quoted_path: &str) -> Option<String> {
-    let keys_in_use: BTreeSet<_> = sites
-        .iter()
-        .filter_map(|site| Some(&site.report()?.database.encryption_key))
-        .collect();
-    let is_converting = sites
-        .iter()
-        .filter_map(|site| site.report())
-        .any(|report| report.database.is_converting);
+    let keys_in_use: BTreeSet<_> =
+        sites.iter().filter_map(|site| Some(&site.report()?.database.encryption_key)).collect();
+    let is_converting =
+        sites.iter().filter_map(|site| site.report()).any(|report| report.database.is_converting);
     let is_rotating = sites.iter().any(|site| site.scope == Scope::DataKey);
     // Members with keys of their own differ too, but each of them has the first key of its directory.
     let is_split = keys_in_use.len() > 1 && sites.iter().any(|site| site.lags_behind_first_key());
@@ -268,10 +229,9 @@ fn clients_after_restart(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
         .filter(|site| site.member.requires_certificate)
         .filter_map(|site| site.report())
         .collect();
-    let (Some(now_ms), true) = (
-        reports.iter().map(|report| report.time_ms).max(),
-        forecast.steps.iter().any(stops_member),
-    ) else {
+    let (Some(now_ms), true) =
+        (reports.iter().map(|report| report.time_ms).max(), forecast.steps.iter().any(stops_member))
+    else {
         return Vec::new();
     };
     let describe = |client: &InUse<'_>| {
@@ -291,24 +251,16 @@ fn clients_after_restart(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
     let narrows_names = |site: &&Site| {
         let mut filters = ["ETCD_CLIENT_CERT_ALLOWED_CN", "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME"].into_iter();
         filters.any(|name| {
-            site.member
-                .flattened
-                .get(name)
-                .is_some_and(|value| Some(value) != site.facts.flattened.get(name))
+            site.member.flattened.get(name).is_some_and(|value| Some(value) != site.facts.flattened.get(name))
         })
     };
     let verdict = match sites.iter().any(narrows_names) {
         true => Some(
             "Every client whose certificate has none of the allowed names will be LOCKED OUT.".to_owned(),
         ),
-        false => lines
-            .is_empty()
-            .then(|| "No known client will be locked out.".to_owned()),
+        false => lines.is_empty().then(|| "No known client will be locked out.".to_owned()),
     };
-    let last_line: Vec<_> = verdict
-        .into_iter()
-        .chain(incomplete_clients_caveat(&reports))
-        .collect();
+    let last_line: Vec<_> = verdict.into_iter().chain(incomplete_clients_caveat(&reports)).collect();
     lines.extend((!last_line.is_empty()).then(|| last_line.join(" ")));
     lines
 }
@@ -319,11 +271,7 @@ fn refusal_of(client: &InUse<'_>, sites: &[&Site], now_ms: u64) -> Option<&'stat
     let certificate = client.certificate;
     let is_being_revoked = |site: &&Site| {
         let undelivered = site.member.log().without(&site.facts.trust_log);
-        let issued = site
-            .wanted
-            .files
-            .get(clients::FILE)
-            .and_then(|record| Issued::parse(record));
+        let issued = site.wanted.files.get(clients::FILE).and_then(|record| Issued::parse(record));
         // A member reports no serial numbers, so the expiry tells the client's keys apart.
         let is_same = |serial| {
             let expiry = issued.as_ref().and_then(|issued| issued.expiry_of(serial));
@@ -337,39 +285,24 @@ fn refusal_of(client: &InUse<'_>, sites: &[&Site], now_ms: u64) -> Option<&'stat
         let Some(path) = site.member.flattened.get("ETCD_TRUSTED_CA_FILE") else {
             return false;
         };
-        let has_issuer = |bundle: &[u8]| {
-            Certificate::all_in(bundle)
-                .iter()
-                .any(|ca| ca.subject() == certificate.issuer)
-        };
-        site.facts
-            .needed_files
-            .get(path)
-            .is_some_and(|installed| has_issuer(installed))
-            && site
-                .member
-                .file_at(path)
-                .is_some_and(|delivered| !has_issuer(delivered))
+        let has_issuer =
+            |bundle: &[u8]| Certificate::all_in(bundle).iter().any(|ca| ca.subject() == certificate.issuer);
+        site.facts.needed_files.get(path).is_some_and(|installed| has_issuer(installed))
+            && site.member.file_at(path).is_some_and(|delivered| !has_issuer(delivered))
     };
     if certificate.expiry_ms <= now_ms && (certificate.open_connections > 0 || !certificate.is_short_lived) {
         Some("its certificate has expired")
     } else if sites.iter().any(is_being_revoked) {
         Some("its certificate is revoked")
     } else {
-        sites
-            .iter()
-            .any(loses_its_ca)
-            .then_some("its CA is no longer trusted")
+        sites.iter().any(loses_its_ca).then_some("its CA is no longer trusted")
     }
 }
 
 /// Returns a warning if the members of `reports` may not know every client of the last day. A member keeps
 /// its list of clients in memory, so the list is limited in size and starts empty after a restart.
 pub(super) fn incomplete_clients_caveat(reports: &[&Report]) -> Option<String> {
-    if let Some(report) = reports
-        .iter()
-        .find(|report| !report.client_certificates.is_complete)
-    {
+    if let Some(report) = reports.iter().find(|report| !report.client_certificates.is_complete) {
         return Some(format!("{} cannot list all of its clients.", report.name));
     }
     let youngest = reports.iter().min_by_key(|report| report.uptime_seconds)?;

@@ -26,10 +26,7 @@ pub(super) fn plan_list(
     directory: &mut Directory,
     installs: bool,
 ) -> anyhow::Result<()> {
-    let is_in_use = cluster
-        .sites
-        .iter()
-        .any(|site| site.is_own() && site.reads_peer_list());
+    let is_in_use = cluster.sites.iter().any(|site| site.is_own() && site.reads_peer_list());
     let plan = |cluster: &Cluster, directory: &mut Directory| {
         peer_list::plan(directory, &installed_lists(cluster), &BTreeSet::new())
     };
@@ -44,36 +41,26 @@ pub(super) fn plan_revocations(cluster: &Cluster, directory: &mut Directory) -> 
     let world = cluster.world();
     let changes_members = |site: &Site| matches!(site.scope, Scope::Members | Scope::Everything);
     let view = world.serving_views().max_by_key(|view| view.applied_index);
-    let (Some(view), None, true) = (
-        view,
-        obstacle(cluster, directory),
-        cluster.sites.iter().any(changes_members),
-    ) else {
+    let (Some(view), None, true) =
+        (view, obstacle(cluster, directory), cluster.sites.iter().any(changes_members))
+    else {
         return Ok(Vec::new());
     };
     let (mut names, mut serials) = (Vec::new(), BTreeSet::new());
     for path in members::all_removed(directory)? {
         let chain = Certificate::read_any(directory, &format!("{path}/peer.crt"))?;
-        let Some(certificate) = chain
-            .first()
-            .filter(|leaf| leaf.is_from_kelsons_ca() && !leaf.has_expired())
+        let Some(certificate) = chain.first().filter(|leaf| leaf.is_from_kelsons_ca() && !leaf.has_expired())
         else {
             continue;
         };
         let variables = settings::of_member(directory, &path)?;
         let name = variables.get("ETCD_NAME").unwrap_or(&path);
-        let urls: Vec<_> = environment::urls(&variables, PEER_URLS)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let urls: Vec<_> = environment::urls(&variables, PEER_URLS).iter().map(ToString::to_string).collect();
         let mut namesakes = (view.members.iter())
             .filter(|entry| entry.name == *name || entry.peer_urls.iter().any(|url| urls.contains(url)));
         let own_serials = cluster.deployments.serials_with_key_of(certificate);
-        let is_revoked = staying(cluster).all(|site| {
-            own_serials
-                .iter()
-                .all(|serial| peer_list::has(&site.wanted.files, serial))
-        });
+        let is_revoked = staying(cluster)
+            .all(|site| own_serials.iter().all(|serial| peer_list::has(&site.wanted.files, serial)));
         if !is_revoked
             && !is_shared(cluster, certificate)
             && namesakes.all(|entry| shows_certificate(cluster, entry))
@@ -91,10 +78,7 @@ pub(super) fn plan_revocations(cluster: &Cluster, directory: &mut Directory) -> 
 /// Returns a sentence for each machine that leaves, and whose access this run cannot end.
 pub(super) fn warnings(cluster: &Cluster, directory: &Directory) -> Vec<String> {
     let warning = |site: &Site| {
-        let certificate = site
-            .wanted
-            .peer_certificate()
-            .or_else(|| site.installed_peer_certificate());
+        let certificate = site.wanted.peer_certificate().or_else(|| site.installed_peer_certificate());
         let path = site.wanted.peer_certificate_path()?;
         let remedy = match &certificate {
             Some(certificate)
@@ -117,10 +101,7 @@ pub(super) fn warnings(cluster: &Cluster, directory: &Directory) -> Vec<String> 
             serial.unwrap_or_default()
         ))
     };
-    (cluster.sites.iter())
-        .filter(|site| site.intent == Intent::Leave)
-        .filter_map(warning)
-        .collect()
+    (cluster.sites.iter()).filter(|site| site.intent == Intent::Leave).filter_map(warning).collect()
 }
 
 /// Returns what the operator must do before a revocation can work, as a sentence.
@@ -140,9 +121,7 @@ fn obstacle(cluster: &Cluster, directory: &Directory) -> Option<String> {
             "To revoke it, run {apply} in a copy of the cluster directory that has peer-ca.key, and that has this change."
         ))
     } else if staying(cluster).any(is_older) {
-        Some(format!(
-            "To revoke it, upgrade all members to this release, and run {apply}."
-        ))
+        Some(format!("To revoke it, upgrade all members to this release, and run {apply}."))
     } else {
         staying(cluster)
             .any(lacks_list)
@@ -169,10 +148,7 @@ fn is_shared(cluster: &Cluster, certificate: &Certificate) -> bool {
 /// Whether the run has seen which certificate the listed member `entry` uses.
 fn shows_certificate(cluster: &Cluster, entry: &Entry) -> bool {
     staying(cluster).any(|site| {
-        site.wanted
-            .peer_urls
-            .iter()
-            .any(|url| entry.peer_urls.contains(url))
+        site.wanted.peer_urls.iter().any(|url| entry.peer_urls.contains(url))
             && site.installed_peer_certificate().is_some()
     })
 }

@@ -11,12 +11,7 @@ use super::world::{
 /// Returns the state of each machine, and the steps of `forecast`.
 pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
     let width = |column: fn(&Machine) -> &String| {
-        world
-            .machines
-            .iter()
-            .map(|machine| column(machine).len())
-            .max()
-            .unwrap_or(0)
+        world.machines.iter().map(|machine| column(machine).len()).max().unwrap_or(0)
     };
     let name_width = width(|machine| &machine.name);
     let address_width = width(|machine| &machine.address);
@@ -62,14 +57,8 @@ pub(super) fn numbered(steps: &[String]) -> Vec<String> {
     if steps.is_empty() {
         return Vec::new();
     }
-    let lines = steps
-        .iter()
-        .zip(1..)
-        .map(|(step, number): (_, usize)| format!("{number:3}. {step}"));
-    [String::new(), "Plan:".to_owned()]
-        .into_iter()
-        .chain(lines)
-        .collect()
+    let lines = steps.iter().zip(1..).map(|(step, number): (_, usize)| format!("{number:3}. {step}"));
+    [String::new(), "Plan:".to_owned()].into_iter().chain(lines).collect()
 }
 
 /// Returns a warning if the run does without the data of a member whose data directory is empty, although it
@@ -78,17 +67,11 @@ fn unmounted_volume(world: &World, forecast: &Forecast) -> Option<String> {
     let gives_up_data =
         |(step, _): &(Step, World)| matches!(step, Step::AddMember(_) | Step::Restore(_) | Step::Force(_));
     let has_lost_data = |machine: &&Machine| {
-        let is_empty = machine
-            .host()
-            .is_some_and(|host| host.data == Data::None && host.was_installed);
+        let is_empty = machine.host().is_some_and(|host| host.data == Data::None && host.was_installed);
         is_empty && matches!(machine.intent, Intent::Join | Intent::Replace)
     };
-    let names: Vec<_> = world
-        .machines
-        .iter()
-        .filter(has_lost_data)
-        .map(|machine| machine.name.as_str())
-        .collect();
+    let names: Vec<_> =
+        world.machines.iter().filter(has_lost_data).map(|machine| machine.name.as_str()).collect();
     (!names.is_empty() && forecast.steps.iter().any(gives_up_data)).then(|| {
         format!(
             "The data directory is empty on {}. If the cause is a volume that is not mounted, mount it and \
@@ -156,18 +139,15 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
         .enumerate()
         .filter_map(|(index, machine)| Some((index, machine.host()?.view.as_ref()?.version.as_str())));
     let other_versions: Vec<_> = running_versions.filter(|(_, other)| other != version).collect();
-    let (_, newest_version) = other_versions
-        .iter()
-        .max_by_key(|(_, other)| version_numbers(other))?;
+    let (_, newest_version) = other_versions.iter().max_by_key(|(_, other)| version_numbers(other))?;
     // An interrupted upgrade can leave a member that has the binary, and lacks only its restart.
     let has_binary = |index: usize| {
         world.machines[index]
             .host()
             .is_some_and(|host| host.restart_reasons.iter().any(|reason| reason == ANOTHER_BINARY))
     };
-    let leaves_mixed_releases = other_versions
-        .iter()
-        .any(|(index, _)| !recipients.contains(index) && !has_binary(*index));
+    let leaves_mixed_releases =
+        other_versions.iter().any(|(index, _)| !recipients.contains(index) && !has_binary(*index));
     let consequence = if leaves_mixed_releases {
         "The cluster will run a mix of both releases. To avoid that, pass the members' release with --binary"
     } else if version_numbers(version) < version_numbers(newest_version) {
@@ -175,9 +155,7 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
     } else {
         "That is an upgrade"
     };
-    Some(format!(
-        "This installs Kelson {version}, and members run {newest_version}. {consequence}."
-    ))
+    Some(format!("This installs Kelson {version}, and members run {newest_version}. {consequence}."))
 }
 
 fn state(machine: &Machine, world: &World) -> String {
@@ -225,17 +203,12 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
     let host = |machine: usize| world.machines[machine].host();
     Some(match *step {
         Step::Upload(machine) => match &world.binary_version {
-            Some(version) => format!(
-                "Upload Kelson {version} to {}, and check that it runs.",
-                name(machine)
-            ),
+            Some(version) => format!("Upload Kelson {version} to {}, and check that it runs.", name(machine)),
             None => format!("Upload the binary to {}, and check that it runs.", name(machine)),
         },
-        Step::Deliver(machine) => format!(
-            "Deploy to {}: {}.",
-            name(machine),
-            host(machine)?.outdated.join(", ")
-        ),
+        Step::Deliver(machine) => {
+            format!("Deploy to {}: {}.", name(machine), host(machine)?.outdated.join(", "))
+        }
         Step::Start(machine) => match host(machine)? {
             host if !host.is_running() && world.has_static_pods => {
                 format!("Start {}, and the control plane on its node.", name(machine))
@@ -248,11 +221,7 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
         Step::Bootstrap(ref machines) => {
             format!(
                 "Bootstrap a new, empty cluster on {}.",
-                machines
-                    .iter()
-                    .map(|machine| name(*machine))
-                    .collect::<Vec<_>>()
-                    .join(", ")
+                machines.iter().map(|machine| name(*machine)).collect::<Vec<_>>().join(", ")
             )
         }
         Step::RecordBootstrap => {
@@ -266,11 +235,7 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
         Step::RollBack(machine) => format!("Roll back the settings and the binary of {}.", name(machine)),
         Step::AddMember(machine) => format!("Add {} to the cluster.", name(machine)),
         Step::RemoveMember(ref entry) => {
-            format!(
-                "Remove the member {} at {} from the cluster.",
-                entry.label(),
-                entry.peer_urls.join(",")
-            )
+            format!("Remove the member {} at {} from the cluster.", entry.label(), entry.peer_urls.join(","))
         }
         Step::UpdateMember(machine) => format!(
             "Update the peer URL of {} to {}.",
@@ -291,14 +256,12 @@ pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
             world.machines[machine].peer_urls.join(",")
         ),
         Step::ReadLog(machine) => format!("Read the log of {}.", name(machine)),
-        Step::Force(machine) => format!(
-            "Force a new cluster from {}, which has the newest log.",
-            name(machine)
-        ),
-        Step::Restore(machine) => format!(
-            "Restore the snapshot on {}, and keep any data as member.replaced[.N].",
-            name(machine)
-        ),
+        Step::Force(machine) => {
+            format!("Force a new cluster from {}, which has the newest log.", name(machine))
+        }
+        Step::Restore(machine) => {
+            format!("Restore the snapshot on {}, and keep any data as member.replaced[.N].", name(machine))
+        }
         Step::Switch => return None,
     })
 }

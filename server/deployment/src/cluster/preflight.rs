@@ -53,30 +53,20 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
 /// finds what only the restarted member can show.
 pub(super) fn check_backups(cluster: &mut Cluster, forecast: &Forecast) -> anyhow::Result<()> {
     for (index, site) in cluster.sites.iter_mut().enumerate() {
-        let is_delivered = forecast
-            .steps
-            .iter()
-            .any(|(step, _)| *step == Step::Deliver(index));
+        let is_delivered = forecast.steps.iter().any(|(step, _)| *step == Step::Deliver(index));
         if !is_delivered || site.intent != Intent::Keep || !site.was_installed {
             continue;
         }
         let has_new_file = |path: &String| {
             let file = delivered_path(Path::new(path));
-            site.delivery()
-                .files
-                .iter()
-                .any(|(name, _)| Some(name) == file.as_ref())
+            site.delivery().files.iter().any(|(name, _)| Some(name) == file.as_ref())
         };
         let wanted = Destinations::required_by(&site.member.flattened);
         let mut changed = wanted.clone().changed_from(site.former_destinations());
-        changed.archive = changed.archive.or(wanted
-            .archive
-            .filter(|(_, variables)| variables.values().any(has_new_file)));
+        changed.archive =
+            changed.archive.or(wanted.archive.filter(|(_, variables)| variables.values().any(has_new_file)));
         if let Some(cause) = site.on_machine(|remote, member| remote.check_destinations(member, &changed))? {
-            bail!(
-                "{} could not back up with the new settings: {cause}",
-                site.member.name
-            );
+            bail!("{} could not back up with the new settings: {cause}", site.member.name);
         }
     }
     Ok(())
@@ -142,11 +132,8 @@ pub(super) fn check_peer_ports(
         };
         for &other in &staying {
             let view = world.machines[other].serving_view();
-            let own_entry = view.and_then(|view| {
-                view.members
-                    .iter()
-                    .find(|entry| entry.id == view.identity.member_id)
-            });
+            let own_entry =
+                view.and_then(|view| view.members.iter().find(|entry| entry.id == view.identity.member_id));
             check_dialable(
                 &cluster.sites[other].member,
                 own_entry.map_or(&[], |entry| &entry.peer_urls),
@@ -159,12 +146,7 @@ pub(super) fn check_peer_ports(
             let mut failures = Vec::new();
             for &other in &staying {
                 let (from, to) = if is_inbound { (other, new) } else { (new, other) };
-                failures.extend(failed_link(
-                    cluster,
-                    world,
-                    [from, to],
-                    !is_inbound || listener.is_some(),
-                )?);
+                failures.extend(failed_link(cluster, world, [from, to], !is_inbound || listener.is_some())?);
             }
             // One failed link is enough, because it may be the leader's.
             if !leaving.is_empty() && !failures.is_empty() {
@@ -176,9 +158,7 @@ pub(super) fn check_peer_ports(
                 );
             }
             warnings.extend(
-                failures
-                    .iter()
-                    .map(|failure| format!("The new member may not be able to join: {failure}.")),
+                failures.iter().map(|failure| format!("The new member may not be able to join: {failure}.")),
             );
         }
     }
@@ -192,11 +172,7 @@ fn check_founders(cluster: &mut Cluster, world: &World, founders: &[usize]) -> a
     let mut reached_counts = vec![1; founders.len()];
     for &to in founders.iter().filter(|_| founders.len() > 1) {
         let listener = cluster.sites[to].on_machine(|remote, member| remote.listen_for_peers(member))?;
-        for (&from, count) in founders
-            .iter()
-            .zip(&mut reached_counts)
-            .filter(|(from, _)| **from != to)
-        {
+        for (&from, count) in founders.iter().zip(&mut reached_counts).filter(|(from, _)| **from != to) {
             let failure = failed_link(cluster, world, [from, to], listener.is_some())?;
             *count += usize::from(failure.is_none());
             failures.extend(failure);
@@ -208,10 +184,7 @@ fn check_founders(cluster: &mut Cluster, world: &World, founders: &[usize]) -> a
             failures.join("; ")
         );
     }
-    Ok(failures
-        .iter()
-        .map(|failure| format!("A member may not be able to join: {failure}."))
-        .collect())
+    Ok(failures.iter().map(|failure| format!("A member may not be able to join: {failure}.")).collect())
 }
 
 /// Describes why the machine `from` cannot connect to the peer port of `to`. Unless that port `is_open`, a
@@ -222,10 +195,7 @@ fn failed_link(
     [from, to]: [usize; 2],
     is_open: bool,
 ) -> anyhow::Result<Option<String>> {
-    let Some(url) = Url::parse(&world.machines[to].peer_urls[0])
-        .ok()
-        .filter(Url::is_tcp)
-    else {
+    let Some(url) = Url::parse(&world.machines[to].peer_urls[0]).ok().filter(Url::is_tcp) else {
         return Ok(None);
     };
     let cause = match cluster.sites[from].on_machine(|remote, member| remote.dial(member, &url))? {
@@ -233,11 +203,7 @@ fn failed_link(
         Dial::Connected | Dial::Untried | Dial::Refused => return Ok(None),
         Dial::Failed(cause) => cause,
     };
-    Ok(Some(format!(
-        "{} cannot connect to {} ({cause})",
-        world.machines[from].address,
-        url.authority()
-    )))
+    Ok(Some(format!("{} cannot connect to {} ({cause})", world.machines[from].address, url.authority())))
 }
 
 /// Checks that each machine has the free space that its steps need. Otherwise a disk could fill up halfway,

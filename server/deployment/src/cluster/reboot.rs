@@ -20,10 +20,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub(super) fn carry_out(site: &mut Site, ssh_user: &str) -> anyhow::Result<()> {
     site.note_stop();
     let _spinner = progress::spinner("waiting for the host");
-    if let Err(cause) = site
-        .on_machine(Remote::reboot)
-        .and_then(|()| log_in_after_boot(site, ssh_user))
-    {
+    if let Err(cause) = site.on_machine(Remote::reboot).and_then(|()| log_in_after_boot(site, ssh_user)) {
         return Err(match site.on_machine(Remote::start_member) {
             Ok(()) => anyhow!("{cause:#}. Its member was started again"),
             Err(_) => cause,

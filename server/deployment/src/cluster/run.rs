@@ -108,13 +108,8 @@ impl Run {
         if let Some(announcement) = self.plan_revocations(&mut directory)? {
             self.warnings.push(announcement);
         }
-        self.warnings
-            .extend(peer_access::warnings(&self.cluster, &directory));
-        let replaces_cas = self
-            .cluster
-            .sites
-            .iter()
-            .any(|site| site.scope == Scope::Certificates);
+        self.warnings.extend(peer_access::warnings(&self.cluster, &directory));
+        let replaces_cas = self.cluster.sites.iter().any(|site| site.scope == Scope::Certificates);
         self.warnings.append(&mut self.cluster.repairs);
         self.warnings.extend(notices::of_directory(
             &directory,
@@ -168,10 +163,7 @@ impl Run {
             return Ok(None);
         }
         self.cluster.reload(directory)?;
-        Ok(Some(format!(
-            "Revoke the former peer certificate of {}.",
-            names.join(", ")
-        )))
+        Ok(Some(format!("Revoke the former peer certificate of {}.", names.join(", "))))
     }
 
     /// After [`Self::begin`], applies further changes of `directory` under the same consent and the same
@@ -201,9 +193,7 @@ impl Run {
         let port_warnings = match self.check(&world, &forecast) {
             Ok(warnings) => warnings,
             Err(cause) => {
-                plan::text(&world, &Forecast::default())
-                    .iter()
-                    .try_for_each(|line| tell(line))?;
+                plan::text(&world, &Forecast::default()).iter().try_for_each(|line| tell(line))?;
                 return Err(anyhow!("{cause:#}. Nothing was changed").into());
             }
         };
@@ -213,10 +203,7 @@ impl Run {
             notices::of_plan(&self.cluster, &world, &forecast),
         ]
         .concat();
-        lines
-            .iter()
-            .chain(&self.warnings)
-            .try_for_each(|line| tell(line))?;
+        lines.iter().chain(&self.warnings).try_for_each(|line| tell(line))?;
         tell(if forecast.steps.is_empty() && !self.has_further_stages {
             "There is nothing to change on the hosts."
         } else {
@@ -260,12 +247,8 @@ impl Run {
                 Reach::Unreachable(_) => site.probes_without_ssh |= self.goal.recovery.is_some(),
             }
         }
-        let digests_at_plan: Vec<_> = self
-            .cluster
-            .sites
-            .iter()
-            .map(|site| site.facts.digests.clone())
-            .collect();
+        let digests_at_plan: Vec<_> =
+            self.cluster.sites.iter().map(|site| site.facts.digests.clone()).collect();
         self.cluster.refresh();
         let changed_site = self
             .cluster
@@ -284,12 +267,7 @@ impl Run {
 
     /// Records the parameters of a restore, and keeps its snapshot, so that a repeated command can finish it.
     fn record_restore(&mut self) -> anyhow::Result<()> {
-        let Some(record) = self
-            .cluster
-            .record
-            .as_ref()
-            .filter(|record| record.restore.is_some())
-        else {
+        let Some(record) = self.cluster.record.as_ref().filter(|record| record.restore.is_some()) else {
             return Ok(());
         };
         // The old snapshot is deleted before the record is written, and the new snapshot is stored last.
@@ -333,13 +311,8 @@ impl Run {
         };
         let halts = undo::halts(before, &world, &self.goal, &self.run_state);
         for step in restarts.iter().chain(&halts) {
-            tell(&format!(
-                "==> Undo: {}",
-                plan::describe(step, &world).unwrap_or_default()
-            ))?;
-            self.cluster
-                .act(step, &world, &self.goal, &mut self.run_state)
-                .map_err(anyhow::Error::from)?;
+            tell(&format!("==> Undo: {}", plan::describe(step, &world).unwrap_or_default()))?;
+            self.cluster.act(step, &world, &self.goal, &mut self.run_state).map_err(anyhow::Error::from)?;
         }
         if !restarts.is_empty() {
             Record::delete(&self.cluster.root)?;
@@ -348,9 +321,7 @@ impl Run {
         }
         let variables = ending::revert_failed_settings(&self.cluster, &self.run_state, has_failed)?;
         variables.iter().try_for_each(|variable| {
-            tell(&format!(
-                "==> Undo: Reset {variable} in the cluster directory to the hosts' value."
-            ))
+            tell(&format!("==> Undo: Reset {variable} in the cluster directory to the hosts' value."))
         })
     }
 
@@ -377,10 +348,7 @@ impl Run {
                 Next::Refuse(cause) => return Err(anyhow!(cause).into()),
                 Next::Wait(what) => {
                     if is_new || last_decision.is_reminder_due(now) {
-                        tell(&format!(
-                            "Waiting for {what}{}.",
-                            last_decision.duration_text(now)
-                        ))?;
+                        tell(&format!("Waiting for {what}{}.", last_decision.duration_text(now)))?;
                     }
                     pause();
                 }
@@ -453,11 +421,7 @@ impl Run {
         for leftover in leftovers {
             say(&format!("kelson cluster: {}\n", printable(leftover)));
         }
-        if leftovers.is_empty() {
-            Ok(())
-        } else {
-            Err(CommandError::Reported)
-        }
+        if leftovers.is_empty() { Ok(()) } else { Err(CommandError::Reported) }
     }
 }
 

@@ -230,10 +230,7 @@ pub(super) fn reads_pod_settings(version: &str) -> bool {
 
 /// Returns the leading numbers of a release such as `0.11.0`, which order the releases.
 pub(super) fn version_numbers(version: &str) -> Vec<u64> {
-    version
-        .split(['.', '-'])
-        .map_while(|part| part.parse().ok())
-        .collect()
+    version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
 }
 
 /// What a member reports about itself and its cluster.
@@ -468,9 +465,7 @@ impl World {
         let change = self.undone_change.as_ref()?;
         // The cluster directory does not have the new addresses, so `pull` would not find those machines.
         let moved_machines = self.machines.iter().filter(|machine| machine.has_moved);
-        let addresses: String = moved_machines
-            .flat_map(|machine| [" ", &machine.address])
-            .collect();
+        let addresses: String = moved_machines.flat_map(|machine| [" ", &machine.address]).collect();
         let directory = &self.directory;
         let mut refusal = format!(
             "this cluster directory is an outdated copy: {change}. Run 'kelson cluster pull \
@@ -566,10 +561,6 @@ impl View {
 impl Entry {
     /// Returns the member's name, or else its id.
     pub(super) fn label(&self) -> &str {
-        if self.name.is_empty() {
-            &self.id
-        } else {
-            &self.name
-        }
+        if self.name.is_empty() { &self.id } else { &self.name }
     }
 }

@@ -24,21 +24,13 @@ impl Account {
     pub(super) const STRANGER: Self = Self::without_groups(NOBODY);
 
     const fn without_groups(id: u32) -> Self {
-        Self {
-            uid: id,
-            gid: id,
-            groups: Vec::new(),
-        }
+        Self { uid: id, gid: id, groups: Vec::new() }
     }
 
     /// Returns the account as which `process` runs.
     pub(super) fn of_process(process: Process) -> Option<Self> {
         let ids = |field| process.status(field).into_iter().filter_map(|id| id.parse().ok());
-        Some(Self {
-            uid: ids("Uid").next()?,
-            gid: ids("Gid").next()?,
-            groups: ids("Groups").collect(),
-        })
+        Some(Self { uid: ids("Uid").next()?, gid: ids("Gid").next()?, groups: ids("Groups").collect() })
     }
 
     /// Returns the account of `user`, which is a name or an id. `groups` are further names or ids, and the
@@ -46,14 +38,7 @@ impl Account {
     pub(super) fn named(user: &str, groups: &[&str]) -> Option<Self> {
         let id = |flag| run("id", &[flag, "--", user]).unwrap_or_default();
         let gid_of = |group: &str| {
-            let from_database = || {
-                run("getent", &["group", group])
-                    .ok()?
-                    .split(':')
-                    .nth(2)?
-                    .parse()
-                    .ok()
-            };
+            let from_database = || run("getent", &["group", group]).ok()?.split(':').nth(2)?.parse().ok();
             group.parse().ok().or_else(from_database)
         };
         let uid = user.parse().ok().or_else(|| id("-u").parse().ok())?;
@@ -62,9 +47,7 @@ impl Account {
         let main_group = groups.first().filter(|group| !group.is_empty());
         Some(Self {
             uid,
-            gid: main_group
-                .map_or_else(|| id("-g").parse().ok(), |group| gid_of(group))
-                .unwrap_or(0),
+            gid: main_group.map_or_else(|| id("-g").parse().ok(), |group| gid_of(group)).unwrap_or(0),
             groups: names.filter(|name| !name.is_empty()).filter_map(gid_of).collect(),
         })
     }
@@ -74,12 +57,7 @@ impl Account {
         if self.uid == 0 {
             return Command::new(program);
         }
-        let groups: Vec<_> = self
-            .groups
-            .iter()
-            .chain([&self.gid])
-            .map(u32::to_string)
-            .collect();
+        let groups: Vec<_> = self.groups.iter().chain([&self.gid]).map(u32::to_string).collect();
         let mut command = Command::new("setpriv");
         command
             .args(["--reuid", &self.uid.to_string(), "--regid", &self.gid.to_string()])

@@ -42,12 +42,8 @@ pub fn main(words: &[String]) -> ExitCode {
 fn answer_call() -> ExitCode {
     let mut line = String::new();
     let read = io::stdin().lock().take(CALL_BYTES_MAX).read_line(&mut line);
-    let call = read
-        .map_err(anyhow::Error::from)
-        .and_then(|_| Ok(serde_json::from_str::<Call>(&line)?));
-    let result = call
-        .context("this command is only for 'kelson cluster'")
-        .and_then(carry_out);
+    let call = read.map_err(anyhow::Error::from).and_then(|_| Ok(serde_json::from_str::<Call>(&line)?));
+    let result = call.context("this command is only for 'kelson cluster'").and_then(carry_out);
     match result.transpose().map(reply) {
         Some(Err(_)) => ExitCode::FAILURE,
         _ => ExitCode::SUCCESS,
@@ -80,9 +76,7 @@ fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
         Request::Export => {
             let host = halted_host()?;
             let (data_dir, wal_dir) = host.directories();
-            to_value(print_file(|output| {
-                host.conversion().export(output, data_dir, wal_dir)
-            })?)
+            to_value(print_file(|output| host.conversion().export(output, data_dir, wal_dir))?)
         }
         Request::Convert => {
             let host = halted_host()?;
@@ -93,10 +87,7 @@ fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
         Request::ConvertFromExport => {
             let host = halted_host()?;
             let (data_dir, wal_dir) = host.directories();
-            to_value(
-                host.conversion()
-                    .leave_with(&mut io::stdin().lock(), data_dir, wal_dir)?,
-            )
+            to_value(host.conversion().leave_with(&mut io::stdin().lock(), data_dir, wal_dir)?)
         }
         Request::StartEtcd => to_value(host()?.start_etcd()?),
         Request::TryWrite => to_value(host()?.member()?.try_write()),
@@ -125,9 +116,7 @@ fn run_shadow(host: &Host) -> anyhow::Result<()> {
     })?;
     shadow.await_equality()?;
     reply(Ok(Value::Null))?;
-    watchdog
-        .join()
-        .map_err(|_| anyhow::anyhow!("the shadow's watchdog failed"))
+    watchdog.join().map_err(|_| anyhow::anyhow!("the shadow's watchdog failed"))
 }
 
 /// Prints the file that `write` writes, as lines of Base64.

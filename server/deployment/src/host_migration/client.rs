@@ -60,11 +60,7 @@ pub(super) fn kubeadm_login(settings: &ServerInvocation) -> Option<Login> {
 
 /// Returns the URLs at which the member with `settings` may respond. A certificate need not be valid for all.
 fn candidate_urls(settings: &ServerInvocation) -> Vec<Url> {
-    let mut urls = [
-        settings.urls("advertise-client-urls"),
-        settings.urls("listen-client-urls"),
-    ]
-    .concat();
+    let mut urls = [settings.urls("advertise-client-urls"), settings.urls("listen-client-urls")].concat();
     if settings.setting("listen-client-urls").is_none() {
         urls.extend(Url::parse(DEFAULT_URL));
     }
@@ -151,11 +147,7 @@ impl MemberClient {
                 .await
                 .map_err(failure)?;
             // An advertised URL can be that of a load balancer.
-            match status
-                .header
-                .as_ref()
-                .is_some_and(|header| header.member_id == id)
-            {
+            match status.header.as_ref().is_some_and(|header| header.member_id == id) {
                 true => Ok((client, status)),
                 false => Err(anyhow!("another member responds")),
             }
@@ -173,12 +165,7 @@ impl MemberClient {
             causes.sort();
             Err(anyhow!(causes.join("; ")))
         })?;
-        Ok(Self {
-            client,
-            status,
-            runtime,
-            files,
-        })
+        Ok(Self { client, status, runtime, files })
     }
 
     /// Returns its status, if it completes a linearizable read. A learner of etcd makes no such read, so it
@@ -194,15 +181,10 @@ impl MemberClient {
             serializable: status.is_learner,
             ..pb::RangeRequest::default()
         };
-        self.runtime
-            .block_on(client.call(client.kv().range(client.request(read))))
-            .map_err(failure)?;
+        self.runtime.block_on(client.call(client.kv().range(client.request(read)))).map_err(failure)?;
         Ok(Status {
             version: status.version.clone(),
-            is_leader: status
-                .header
-                .as_ref()
-                .is_some_and(|header| header.member_id == status.leader),
+            is_leader: status.header.as_ref().is_some_and(|header| header.member_id == status.leader),
             database_bytes: status.db_size.unsigned_abs(),
             used_bytes: status.db_size_in_use.unsigned_abs(),
             alarms: status.errors.clone(),
@@ -212,9 +194,7 @@ impl MemberClient {
     /// Returns the cluster id and the revision that the member has reported.
     pub(super) fn cluster_and_revision(&self) -> (u64, u64) {
         let header = self.status.header.as_ref();
-        header.map_or((0, 0), |header| {
-            (header.cluster_id, header.revision.unsigned_abs())
-        })
+        header.map_or((0, 0), |header| (header.cluster_id, header.revision.unsigned_abs()))
     }
 
     /// Returns why the member accepts no write, or `None` if it does.
@@ -241,13 +221,9 @@ impl MemberClient {
         let client = &self.client;
         let mut refusal = None;
         system::wait_until(WRITE_TIMEOUT, || {
-            let result = self
-                .runtime
-                .block_on(client.call(client.kv().txn(client.request(probe.clone()))));
+            let result = self.runtime.block_on(client.call(client.kv().txn(client.request(probe.clone()))));
             // etcd checks permissions only after it has committed a request.
-            refusal = result
-                .err()
-                .filter(|status| status.code() != Code::PermissionDenied);
+            refusal = result.err().filter(|status| status.code() != Code::PermissionDenied);
             let is_final =
                 |status: &tonic::Status| [Code::ResourceExhausted, Code::DataLoss].contains(&status.code());
             let is_done = refusal.as_ref().is_none_or(is_final);
@@ -269,22 +245,16 @@ impl MemberClient {
                 member_id,
                 alarm: pb::AlarmType::Nospace.into(),
             });
-            self.runtime
-                .block_on(client.call(client.maintenance().alarm(request)))
-                .map_err(failure)
+            self.runtime.block_on(client.call(client.maintenance().alarm(request))).map_err(failure)
         };
         let alarms = send(AlarmAction::Get, 0)?.alarms;
-        alarms
-            .iter()
-            .try_for_each(|alarm| send(AlarmAction::Deactivate, alarm.member_id).map(drop))
+        alarms.iter().try_for_each(|alarm| send(AlarmAction::Deactivate, alarm.member_id).map(drop))
     }
 
     pub(super) fn roster(&self) -> anyhow::Result<Roster> {
         let client = &self.client;
         let request = client.request(pb::MemberListRequest::default());
-        let response = self
-            .runtime
-            .block_on(client.call(client.cluster().member_list(request)));
+        let response = self.runtime.block_on(client.call(client.cluster().member_list(request)));
         let listed = |member: pb::Member| Listed {
             id: member.id,
             name: member.name,
@@ -293,28 +263,18 @@ impl MemberClient {
         };
         Ok(Roster {
             index: self.status.raft_applied_index,
-            members: response
-                .map_err(failure)?
-                .members
-                .into_iter()
-                .map(listed)
-                .collect(),
+            members: response.map_err(failure)?.members.into_iter().map(listed).collect(),
         })
     }
 
     /// Returns its hash at `revision`, or at its current one for 0.
     pub(super) fn hash(&self, revision: i64) -> anyhow::Result<Hash> {
         let request = self.client.request(pb::HashKvRequest { revision });
-        let response = self
-            .runtime
-            .block_on(within(SCAN_TIMEOUT, self.client.maintenance().hash_kv(request)));
+        let response =
+            self.runtime.block_on(within(SCAN_TIMEOUT, self.client.maintenance().hash_kv(request)));
         let response = response.map_err(failure)?.into_inner();
         Ok(Hash {
-            revision: if revision == 0 {
-                response.header.unwrap_or_default().revision
-            } else {
-                revision
-            },
+            revision: if revision == 0 { response.header.unwrap_or_default().revision } else { revision },
             compact_revision: response.compact_revision,
             hash: response.hash.into(),
         })
@@ -340,11 +300,8 @@ fn access(settings: &ServerInvocation, login: &Login, directory: &Path) -> anyho
         let path = directory.join(name);
         fs::write(&path, contents).map(|()| path)
     };
-    let mut access = Access {
-        credentials: login.password.clone(),
-        timeout: PROBE_TIMEOUT,
-        ..Access::default()
-    };
+    let mut access =
+        Access { credentials: login.password.clone(), timeout: PROBE_TIMEOUT, ..Access::default() };
     // No CA has issued the certificate of such a member.
     access.tls.self_signed = settings.is_on("auto-tls") && settings.setting("cert-file").is_none();
     if let Some(bundle) = &login.bundle {

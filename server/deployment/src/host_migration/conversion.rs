@@ -40,26 +40,16 @@ impl Conversion {
     /// `settings` must come from root's files, because root runs the key command. A process can rewrite its
     /// own settings.
     pub(super) fn new(settings: &ServerInvocation, needs_keys: bool, arguments: Vec<String>) -> Self {
-        let mut conversion = Self {
-            variables: Vec::new(),
-            arguments,
-        };
+        let mut conversion = Self { variables: Vec::new(), arguments };
         if own_variable(QUOTA).is_none() {
             conversion.set_quota(settings.setting(QUOTA));
         }
         if needs_keys && !conversion.has_given_keys() {
             let [file_flag, command_flag] = KEY_FLAGS;
-            let file = settings
-                .path(file_flag)
-                .map(|path| path.to_string_lossy().into_owned());
+            let file = settings.path(file_flag).map(|path| path.to_string_lossy().into_owned());
             let keys = [(file_flag, file), (command_flag, settings.setting(command_flag))];
-            let keys = keys
-                .into_iter()
-                .filter_map(|(flag, value)| Some((variable_of(flag), value?)));
-            let others = settings
-                .variables
-                .iter()
-                .filter(|(name, _)| !name.starts_with("ETCD_"));
+            let keys = keys.into_iter().filter_map(|(flag, value)| Some((variable_of(flag), value?)));
+            let others = settings.variables.iter().filter(|(name, _)| !name.starts_with("ETCD_"));
             conversion.variables.extend(keys.chain(others.cloned()));
         }
         conversion
@@ -67,16 +57,12 @@ impl Conversion {
 
     /// Sets the quota that etcd will run with; `None` for its default.
     pub(super) fn set_quota(&mut self, quota: Option<String>) {
-        self.variables
-            .push((variable_of(QUOTA), quota.unwrap_or_default()));
+        self.variables.push((variable_of(QUOTA), quota.unwrap_or_default()));
     }
 
     /// Whether the operator has chosen the keys.
     fn has_given_keys(&self) -> bool {
-        let has_flag = self
-            .arguments
-            .iter()
-            .any(|word| word.contains("-encryption-key-"));
+        let has_flag = self.arguments.iter().any(|word| word.contains("-encryption-key-"));
         has_flag || KEY_FLAGS.into_iter().any(|flag| own_variable(flag).is_some())
     }
 
@@ -90,10 +76,7 @@ impl Conversion {
     fn command(&self, words: &[&str], data_dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<Command> {
         let mut command = self.program()?;
         command.args(words).arg("--data-dir").arg(data_dir);
-        command
-            .arg("--wal-dir")
-            .arg(wal_dir.unwrap_or(Path::new("")))
-            .args(&self.arguments);
+        command.arg("--wal-dir").arg(wal_dir.unwrap_or(Path::new(""))).args(&self.arguments);
         Ok(command)
     }
 
@@ -110,11 +93,7 @@ impl Conversion {
         wal_dir: Option<&Path>,
     ) -> anyhow::Result<()> {
         let mut command = self.command(&["leave", "-"], data_dir, wal_dir)?;
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()?;
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         // The command says why it has stopped reading, and refuses a snapshot that is cut off.
         let _ = io::copy(snapshot, &mut child.stdin.take().expect("piped"));
         let result = child.wait_with_output()?;
@@ -140,17 +119,13 @@ impl Conversion {
         let file = system::output(&mut self.command(&words, data_dir, wal_dir)?)
             .and_then(|_| Ok(File::open(&path)?));
         system::remove(&scratch)?;
-        io::copy(&mut file?, output)
-            .map(drop)
-            .context("cannot send the export")
+        io::copy(&mut file?, output).map(drop).context("cannot send the export")
     }
 
     /// Reads the log of the stopped member. It fails if `kelson leave` would refuse that member.
     pub(super) fn examine(&self, data_dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<Examination> {
-        let request = Request::ReadLog {
-            data_dir: data_dir.to_owned(),
-            wal_dir: wal_dir.map(Path::to_owned),
-        };
+        let request =
+            Request::ReadLog { data_dir: data_dir.to_owned(), wal_dir: wal_dir.map(Path::to_owned) };
         ask_child(self.program()?, request)
     }
 
@@ -174,16 +149,11 @@ impl Conversion {
             }
         }
         let request = Request::CheckLeaveArguments(self.arguments.clone());
-        if let Err(cause) = self
-            .program()
-            .and_then(|program| ask_child::<()>(program, request))
-        {
+        if let Err(cause) = self.program().and_then(|program| ask_child::<()>(program, request)) {
             findings.problem(format!("kelson leave would fail: {cause:#}"));
         }
-        if let Some(file) = self
-            .arguments
-            .first()
-            .filter(|word| !word.starts_with('-') && !Path::new(word).exists())
+        if let Some(file) =
+            self.arguments.first().filter(|word| !word.starts_with('-') && !Path::new(word).exists())
         {
             findings.problem(format!("{file} does not exist."));
         }
@@ -192,22 +162,11 @@ impl Conversion {
     /// Checks that a key file which the operator has chosen has all keys of the member's own.
     fn check_given_keys(&self, settings: &ServerInvocation, findings: &mut Findings) {
         let [file_flag, _] = KEY_FLAGS;
-        let arguments = ServerInvocation {
-            flags: self.arguments.clone(),
-            ..ServerInvocation::default()
-        };
-        let given = arguments
-            .path(file_flag)
-            .or_else(|| own_variable(file_flag).map(PathBuf::from));
+        let arguments = ServerInvocation { flags: self.arguments.clone(), ..ServerInvocation::default() };
+        let given = arguments.path(file_flag).or_else(|| own_variable(file_flag).map(PathBuf::from));
         let key_ids = |path: &PathBuf| {
             fs::metadata(path).ok().filter(|file| file.is_file())?;
-            Some(
-                KeySource::File(path.clone())
-                    .load()
-                    .ok()?
-                    .ids()
-                    .collect::<Vec<_>>(),
-            )
+            Some(KeySource::File(path.clone()).load().ok()?.ids().collect::<Vec<_>>())
         };
         if let Some((own, given)) = settings.path(file_flag).zip(given)
             && let Some((own_ids, given_ids)) = key_ids(&own).zip(key_ids(&given))
@@ -224,31 +183,22 @@ impl Conversion {
 
 /// Returns this process's variable for the flag `name`, unless it is empty.
 fn own_variable(name: &str) -> Option<String> {
-    std::env::var(variable_of(name))
-        .ok()
-        .filter(|value| !value.is_empty())
+    std::env::var(variable_of(name)).ok().filter(|value| !value.is_empty())
 }
 
 /// Reads the log of a stopped member, with the keys that this process's variables name.
 pub(super) fn read_log(data_dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<Examination> {
     follow_member(data_dir);
     let source = KeySource::of(|flag| own_variable(flag).unwrap_or_default());
-    let keys = source
-        .and_then(|source| source.load())
-        .map_err(anyhow::Error::msg)?;
+    let keys = source.and_then(|source| source.load()).map_err(anyhow::Error::msg)?;
     let (log, index, members) = match Leave::claim(data_dir, wal_dir)?.standing(&keys)? {
         Standing::Etcds => (Log::Etcds, 0, Vec::new()),
         Standing::Unused(origin) => (Log::Unused, origin.position.index, origin.members),
-        Standing::Logged(origin) => (
-            Log::EndsAt(origin.position.term, origin.position.index),
-            origin.position.index,
-            origin.members,
-        ),
+        Standing::Logged(origin) => {
+            (Log::EndsAt(origin.position.term, origin.position.index), origin.position.index, origin.members)
+        }
     };
-    Ok(Examination {
-        log,
-        roster: roster(index, &members),
-    })
+    Ok(Examination { log, roster: roster(index, &members) })
 }
 
 /// Returns the roster of `members`, who are those at the log's `index`.
@@ -259,8 +209,5 @@ pub(super) fn roster(index: u64, members: &[MemberRecord]) -> Roster {
         peer_urls: member.peer_urls.clone(),
         is_learner: member.is_learner,
     };
-    Roster {
-        index,
-        members: members.iter().map(listed).collect(),
-    }
+    Roster { index, members: members.iter().map(listed).collect() }
 }

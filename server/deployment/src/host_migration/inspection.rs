@@ -17,16 +17,9 @@ pub(super) const SETTINGS_TOPICS: [&str; 2] = ["flags", "certificates"];
 
 /// Sends `request` to a further agent, which `program` starts, and returns its reply.
 pub(super) fn ask_child<T: DeserializeOwned>(mut program: Command, request: Request) -> anyhow::Result<T> {
-    program
-        .arg(AGENT_COMMAND)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    program.arg(AGENT_COMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = program.spawn().context("cannot start a process")?;
-    let call = serde_json::to_string(&Call {
-        options: Options::default(),
-        request,
-    })?;
+    let call = serde_json::to_string(&Call { options: Options::default(), request })?;
     // A child that has failed to start says why in its error output.
     let _ = writeln!(child.stdin.take().expect("piped"), "{call}");
     let result = child.wait_with_output()?;
@@ -46,27 +39,19 @@ pub(super) fn inspect(
 ) -> bool {
     let ask = || {
         let mut program = account.command(system::own_path()?);
-        program
-            .current_dir(paths::existing_ancestor(&settings.directory))
-            .env_remove("TMPDIR");
-        let request = Request::Inspect {
-            flags: settings.flags.clone(),
-            variables: settings.variables.clone(),
-        };
+        program.current_dir(paths::existing_ancestor(&settings.directory)).env_remove("TMPDIR");
+        let request =
+            Request::Inspect { flags: settings.flags.clone(), variables: settings.variables.clone() };
         ask_child::<Vec<Finding>>(program, request)
     };
     let problems_before = findings.problems.len();
     match ask() {
-        Err(cause) => findings.problem(format!(
-            "cannot run kelson as the user with the id {}: {cause:#}",
-            account.uid
-        )),
+        Err(cause) => {
+            findings.problem(format!("cannot run kelson as the user with the id {}: {cause:#}", account.uid))
+        }
         Ok(all) => {
-            for Finding {
-                topic,
-                severity,
-                text,
-            } in all.into_iter().filter(|finding| is_wanted(&finding.topic))
+            for Finding { topic, severity, text } in
+                all.into_iter().filter(|finding| is_wanted(&finding.topic))
             {
                 let list = match severity {
                     Severity::Problem => &mut findings.problems,

@@ -78,28 +78,18 @@ impl ServerInvocation {
         let from_file = || {
             let settings = (name != "config-file").then(|| self.file_settings())?;
             let mut settings = settings.into_iter();
-            Some(
-                settings
-                    .rfind(|setting| setting.flag.as_deref() == Some(name))?
-                    .text,
-            )
+            Some(settings.rfind(|setting| setting.flag.as_deref() == Some(name))?.text)
         };
-        from_flag
-            .or_else(from_variable)
-            .or_else(from_file)
-            .filter(|value| !value.is_empty())
+        from_flag.or_else(from_variable).or_else(from_file).filter(|value| !value.is_empty())
     }
 
     /// Whether the switch `name` is on.
     pub(super) fn is_on(&self, name: &str) -> bool {
-        let stands_alone = self.flags.iter().any(|word| {
-            word.strip_prefix('-')
-                .is_some_and(|rest| rest.trim_start_matches('-') == name)
-        });
-        stands_alone
-            || self
-                .setting(name)
-                .is_some_and(|value| quantity::boolean(&value) == Ok(true))
+        let stands_alone = self
+            .flags
+            .iter()
+            .any(|word| word.strip_prefix('-').is_some_and(|rest| rest.trim_start_matches('-') == name));
+        stands_alone || self.setting(name).is_some_and(|value| quantity::boolean(&value) == Ok(true))
     }
 
     /// Returns the absolute path that the setting `name` has.
@@ -129,26 +119,17 @@ impl ServerInvocation {
     }
 
     pub(super) fn election_timeout(&self) -> Duration {
-        let millis = self
-            .setting("election-timeout")
-            .and_then(|text| quantity::ticks(&text, "ms").ok());
+        let millis = self.setting("election-timeout").and_then(|text| quantity::ticks(&text, "ms").ok());
         Duration::from_millis(millis.unwrap_or(1000))
     }
 
     fn file_settings(&self) -> Vec<file::Setting> {
         let read = |path: PathBuf| {
             let mut text = String::new();
-            File::open(path)
-                .ok()?
-                .take(FILE_BYTES_MAX)
-                .read_to_string(&mut text)
-                .ok()?;
+            File::open(path).ok()?.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
             file::parse(&text).ok()
         };
-        self.path("config-file")
-            .filter(|path| path.is_file())
-            .and_then(read)
-            .unwrap_or_default()
+        self.path("config-file").filter(|path| path.is_file()).and_then(read).unwrap_or_default()
     }
 
     /// Replaces the flag `name` and its variable by a variable with `value`, or by nothing. A member refuses
@@ -157,8 +138,7 @@ impl ServerInvocation {
         let variable = variable_of(name);
         (_, self.flags) = split_off_flag(&self.flags, name);
         self.variables.retain(|(given, _)| *given != variable);
-        self.variables
-            .extend(value.map(|value| (variable, value.to_owned())));
+        self.variables.extend(value.map(|value| (variable, value.to_owned())));
     }
 
     /// With a configuration file, etcd ignores all other flags and variables, whereas Kelson would let them
@@ -168,17 +148,11 @@ impl ServerInvocation {
             return Vec::new();
         };
         self.set("config-file", None);
-        let flags = std::mem::take(&mut self.flags)
-            .into_iter()
-            .filter(|word| word.starts_with('-'));
-        let mut ignored: Vec<_> = flags
-            .map(|flag| flag.split('=').next().unwrap_or_default().to_owned())
-            .collect();
+        let flags = std::mem::take(&mut self.flags).into_iter().filter(|word| word.starts_with('-'));
+        let mut ignored: Vec<_> =
+            flags.map(|flag| flag.split('=').next().unwrap_or_default().to_owned()).collect();
         ignored.extend(
-            self.variables
-                .iter()
-                .map(|(name, _)| name.clone())
-                .filter(|name| name.starts_with("ETCD_")),
+            self.variables.iter().map(|(name, _)| name.clone()).filter(|name| name.starts_with("ETCD_")),
         );
         self.variables.retain(|(name, _)| name.starts_with("SSL_CERT_"));
         self.set("config-file", Some(&path.to_string_lossy()));
@@ -219,10 +193,7 @@ impl ServerInvocation {
             let words = text.split([',', '=']).filter(|word| word.starts_with('/'));
             words.map(PathBuf::from).collect::<Vec<_>>()
         };
-        texts
-            .flat_map(paths_in)
-            .filter(|path| !path.starts_with("/dev"))
-            .collect()
+        texts.flat_map(paths_in).filter(|path| !path.starts_with("/dev")).collect()
     }
 }
 
@@ -281,10 +252,7 @@ mod tests {
             with_file("name: m1\nclient-transport-security:\n  trusted-ca-file: tls/ca.crt\n");
         invocation.flags.push("--election-timeout=7000".to_owned());
         invocation.set("name", Some("ignored"));
-        assert_eq!(
-            invocation.drop_what_etcd_ignores(),
-            ["--election-timeout", "ETCD_NAME"]
-        );
+        assert_eq!(invocation.drop_what_etcd_ignores(), ["--election-timeout", "ETCD_NAME"]);
         assert_eq!(
             environment_file(&invocation.flattened().unwrap()),
             "ETCD_NAME=m1\nETCD_TRUSTED_CA_FILE=/srv/tls/ca.crt\n"

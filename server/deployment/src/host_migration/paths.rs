@@ -19,11 +19,7 @@ pub(super) fn resolve(path: &Path) -> PathBuf {
         } else {
             resolved.push(component);
             let dangling_target = || Some(resolved.parent()?.join(fs::read_link(&resolved).ok()?));
-            resolved = resolved
-                .canonicalize()
-                .ok()
-                .or_else(dangling_target)
-                .unwrap_or(resolved);
+            resolved = resolved.canonicalize().ok().or_else(dangling_target).unwrap_or(resolved);
         }
     }
     resolved
@@ -56,9 +52,7 @@ pub(super) fn entries(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns the last component of `path`.
 pub(super) fn name_of(path: &Path) -> &str {
-    path.file_name()
-        .and_then(|name| name.to_str())
-        .unwrap_or_default()
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
 /// Returns the directories in `directory` that are named `stem` or `stem.SUFFIX`.
@@ -85,9 +79,7 @@ fn mount_of(path: &Path) -> (PathBuf, String) {
     });
     // Of several mounts at one point, the last one hides the others.
     let enclosing_mounts = mounts.filter(|(point, _)| path.starts_with(point));
-    enclosing_mounts
-        .max_by(|one, other| one.0.cmp(&other.0))
-        .unwrap_or_default()
+    enclosing_mounts.max_by(|one, other| one.0.cmp(&other.0)).unwrap_or_default()
 }
 
 fn mount_point(path: &Path) -> PathBuf {

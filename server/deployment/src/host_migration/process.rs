@@ -57,18 +57,13 @@ impl Process {
 
     /// Returns its command line, with the program's name.
     pub(super) fn command_line(self) -> Vec<String> {
-        self.read("cmdline")
-            .split_terminator('\0')
-            .map(str::to_owned)
-            .collect()
+        self.read("cmdline").split_terminator('\0').map(str::to_owned).collect()
     }
 
     pub(super) fn environment(self) -> Vec<(String, String)> {
         let text = self.read("environ");
         let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
-        pairs
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect()
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
     pub(super) fn working_directory(self) -> PathBuf {
@@ -78,13 +73,8 @@ impl Process {
     /// Returns the words of the line `field` in its status, such as `Uid` or `Groups`.
     pub(super) fn status(self, field: &str) -> Vec<String> {
         let status = self.read("status");
-        let line = status
-            .lines()
-            .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        line.unwrap_or_default()
-            .split_whitespace()
-            .map(str::to_owned)
-            .collect()
+        let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        line.unwrap_or_default().split_whitespace().map(str::to_owned).collect()
     }
 
     pub(super) fn uid(self) -> Option<u32> {
@@ -106,11 +96,7 @@ impl Process {
 
     /// Returns a text that differs for each process, also if the kernel uses a pid again.
     pub(super) fn identity(self) -> String {
-        format!(
-            "{}:{}",
-            self.pid,
-            self.usage().map_or(0, |usage| usage.start_ticks)
-        )
+        format!("{}:{}", self.pid, self.usage().map_or(0, |usage| usage.start_ticks))
     }
 
     /// Returns the Unix time of its start in seconds. It can be up to 2 s too early.
@@ -124,14 +110,10 @@ impl Process {
     }
 
     pub(super) fn open_files(self) -> impl Iterator<Item = OpenFile> {
-        paths::entries(&self.path("fd"))
-            .into_iter()
-            .filter_map(|descriptor| {
-                let path = fs::read_link(&descriptor)
-                    .ok()
-                    .filter(|path| path.is_absolute())?;
-                Some(OpenFile { descriptor, path })
-            })
+        paths::entries(&self.path("fd")).into_iter().filter_map(|descriptor| {
+            let path = fs::read_link(&descriptor).ok().filter(|path| path.is_absolute())?;
+            Some(OpenFile { descriptor, path })
+        })
     }
 
     pub(super) fn has_open(self, file: &Path) -> bool {
@@ -140,9 +122,7 @@ impl Process {
 
     /// Returns the data directory whose database it has open, by the path that it has used.
     pub(super) fn open_data_dir(self) -> Option<PathBuf> {
-        let database = self
-            .open_files()
-            .find(|open| open.path.ends_with("member/snap/db"))?;
+        let database = self.open_files().find(|open| open.path.ends_with("member/snap/db"))?;
         database.path.ancestors().nth(3).map(Path::to_owned)
     }
 
@@ -157,9 +137,7 @@ impl Process {
     /// Waits until it has exited, for at most `limit`. Returns whether it has.
     pub(super) fn await_exit(self, limit: Duration) -> bool {
         // The files of a process are closed only when its last thread has ended.
-        wait_until(limit, || {
-            self.program().is_none() && paths::entries(&self.path("task")).len() <= 1
-        })
+        wait_until(limit, || self.program().is_none() && paths::entries(&self.path("task")).len() <= 1)
     }
 
     /// Sends it `signal`, unless it has exited.

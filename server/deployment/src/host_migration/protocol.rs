@@ -113,16 +113,10 @@ pub(crate) enum Request {
     RestoreApiServer,
     /// Replies with the findings of `check-adoption`. The agent sends this to a child
     /// process that runs as another user.
-    Inspect {
-        flags: Vec<String>,
-        variables: Vec<(String, String)>,
-    },
+    Inspect { flags: Vec<String>, variables: Vec<(String, String)> },
     /// Replies with an [`Examination`]. The agent sends this to a child process that has the environment
     /// of the member's key command.
-    ReadLog {
-        data_dir: PathBuf,
-        wal_dir: Option<PathBuf>,
-    },
+    ReadLog { data_dir: PathBuf, wal_dir: Option<PathBuf> },
     /// Checks that `kelson leave` accepts these arguments and can load its keys. The agent sends this to a
     /// child process too.
     CheckLeaveArguments(Vec<String>),
@@ -258,16 +252,12 @@ pub(crate) struct State {
 impl State {
     /// Whether `server` has a process.
     pub(crate) fn runs(&self, server: Server) -> bool {
-        self.running
-            .as_ref()
-            .is_some_and(|(running, _)| *running == server)
+        self.running.as_ref().is_some_and(|(running, _)| *running == server)
     }
 
     /// Returns the cluster id in the data, if that is in the format of `server`.
     pub(crate) fn cluster_of(&self, server: Server) -> Option<u64> {
-        self.data
-            .filter(|data| data.format == server)
-            .map(|data| data.cluster_id)
+        self.data.filter(|data| data.format == server).map(|data| data.cluster_id)
     }
 }
 

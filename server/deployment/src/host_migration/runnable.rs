@@ -28,15 +28,9 @@ pub(super) fn check_settings(
 ) {
     let review = release.review(&settings.flags, &settings.variables);
     if !review.refusals.is_empty() {
-        findings.problem(format!(
-            "etcd {release} would not start: {}. {remedy}",
-            review.refusals.join("; ")
-        ));
+        findings.problem(format!("etcd {release} would not start: {}. {remedy}", review.refusals.join("; ")));
     }
     if !review.ignored_variables.is_empty() {
-        findings.warnings.push(format!(
-            "etcd {release} ignores {}.",
-            review.ignored_variables.join(", ")
-        ));
+        findings.warnings.push(format!("etcd {release} ignores {}.", review.ignored_variables.join(", ")));
     }
 }

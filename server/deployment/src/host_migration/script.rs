@@ -76,23 +76,15 @@ pub fn main(words: &[String]) -> ExitCode {
 
 /// Parses the command line. `deploy/systemd/kelson-move` describes it, and answers `--help` itself.
 fn parse(words: &[String]) -> Result<Options, String> {
-    let mut options = Options {
-        unit: "etcd".to_owned(),
-        ..Options::default()
-    };
+    let mut options = Options { unit: "etcd".to_owned(), ..Options::default() };
     let mut words = words.iter();
     while let Some(word) = words.next() {
-        let (name, attached) = word
-            .split_once('=')
-            .map_or((&**word, None), |(name, value)| (name, Some(value)));
+        let (name, attached) =
+            word.split_once('=').map_or((&**word, None), |(name, value)| (name, Some(value)));
         let mut value = || {
             // An empty variable without quotes must not make --check the value of the flag before it.
-            let value = attached.or_else(|| {
-                words
-                    .next()
-                    .map(String::as_str)
-                    .filter(|next| !next.starts_with('-'))
-            });
+            let value =
+                attached.or_else(|| words.next().map(String::as_str).filter(|next| !next.starts_with('-')));
             value.map(str::to_owned).ok_or(format!("{name} needs a value"))
         };
         match (name, attached) {
@@ -111,10 +103,8 @@ fn parse(words: &[String]) -> Result<Options, String> {
             _ => return Err(format!("unknown argument {word}")),
         }
     }
-    let misplaced = options
-        .leave_arguments
-        .iter()
-        .find(|word| ["--check", "--help", "-h"].contains(&word.as_str()));
+    let misplaced =
+        options.leave_arguments.iter().find(|word| ["--check", "--help", "-h"].contains(&word.as_str()));
     Err(match misplaced {
         _ if options.action.is_empty() => "the command is missing".to_owned(),
         _ if options.data_dir.is_empty() => "--data-dir is missing".to_owned(),
@@ -137,29 +127,14 @@ struct Run<'a> {
 /// Returns the last line of the output.
 fn run(options: &Options) -> Result<String, Stop> {
     let wal_dir = (!options.wal_dir.is_empty()).then(|| PathBuf::from(&options.wal_dir));
-    let service = || {
-        Service::new(
-            Unit::new(&options.unit),
-            Path::new(&options.data_dir),
-            wal_dir.as_deref(),
-        )
-    };
-    let mut run = Run {
-        options,
-        service: service(),
-        findings: Findings::default(),
-    };
+    let service = || Service::new(Unit::new(&options.unit), Path::new(&options.data_dir), wal_dir.as_deref());
+    let mut run = Run { options, service: service(), findings: Findings::default() };
     if rustix::fs::access(CONFIG_DIRECTORY, rustix::fs::Access::WRITE_OK).is_err() {
-        run.findings.problem(format!(
-            "cannot write to {CONFIG_DIRECTORY}. Install Kelson, and run this as root."
-        ));
-    }
-    for unit in [&run.service.etcd, &run.service.kelson]
-        .into_iter()
-        .filter(|unit| !unit.is_loaded())
-    {
         run.findings
-            .problem(format!("{}.service is not installed, or is masked.", unit.name));
+            .problem(format!("cannot write to {CONFIG_DIRECTORY}. Install Kelson, and run this as root."));
+    }
+    for unit in [&run.service.etcd, &run.service.kelson].into_iter().filter(|unit| !unit.is_loaded()) {
+        run.findings.problem(format!("{}.service is not installed, or is masked.", unit.name));
     }
     run.report()?;
     // A second run waits here for the first, which may change Kelson's settings.
@@ -177,38 +152,21 @@ fn run(options: &Options) -> Result<String, Stop> {
 impl Run<'_> {
     /// Prints the findings so far, and fails if one is a problem.
     fn report(&mut self) -> Result<(), Stop> {
-        let Findings {
-            problems,
-            warnings,
-            notes,
-        } = std::mem::take(&mut self.findings);
+        let Findings { problems, warnings, notes } = std::mem::take(&mut self.findings);
         for (label, texts) in [("note", &notes), ("warning", &warnings), ("problem", &problems)] {
-            texts
-                .iter()
-                .for_each(|text| say(&format!("{label}: {}\n", printable(text))));
+            texts.iter().for_each(|text| say(&format!("{label}: {}\n", printable(text))));
         }
-        if problems.is_empty() {
-            Ok(())
-        } else {
-            Err(Stop::Refused)
-        }
+        if problems.is_empty() { Ok(()) } else { Err(Stop::Refused) }
     }
 
     /// Ends the checks. Returns the last line of a run with `--check`, which would carry out `plan`.
     fn finish_checks(&mut self, plan: &str) -> Result<Option<String>, Stop> {
         self.report()?;
-        Ok(self
-            .options
-            .only_checks
-            .then(|| format!("The checks passed. Without --check, this {plan}.")))
+        Ok(self.options.only_checks.then(|| format!("The checks passed. Without --check, this {plan}.")))
     }
 
     fn migrate_to_kelson(mut self) -> Result<String, Stop> {
-        let form = if self.options.is_in_place {
-            Form::InPlace
-        } else {
-            Form::Verbatim
-        };
+        let form = if self.options.is_in_place { Form::InPlace } else { Form::Verbatim };
         let unit = self.service.etcd.clone();
         let name = &unit.name;
         let is_running = self.service.kelson.process().is_some();
@@ -232,19 +190,13 @@ impl Run<'_> {
             }
         };
         let service = self.service.clone();
-        let is_in_place = if is_resumed {
-            service.keeps_user()
-        } else {
-            form == Form::InPlace
-        };
+        let is_in_place = if is_resumed { service.keeps_user() } else { form == Form::InPlace };
         if !is_in_place {
             service.check_wal_for_own_user(&mut self.findings);
         }
         service.check_data_can_move(&mut self.findings);
         if is_running {
-            return self
-                .report()
-                .map(|()| "This member already runs Kelson.".to_owned());
+            return self.report().map(|()| "This member already runs Kelson.".to_owned());
         }
         let [from, to] = [&service.etcd_dir, &service.kelson_dir].map(|directory| directory.display());
         let plan = match is_in_place {
@@ -267,11 +219,9 @@ impl Run<'_> {
             service.configure(&setup)?;
         }
         service.switch_to_kelson()?;
-        Ok(
-            "Kelson is starting, and serves clients once all voters are migrated. To follow its log, run: \
+        Ok("Kelson is starting, and serves clients once all voters are migrated. To follow its log, run: \
              journalctl --unit kelson --follow"
-                .to_owned(),
-        )
+            .to_owned())
     }
 
     /// Makes the checks of both commands of the rollback. Returns the last line if etcd runs already.
@@ -284,8 +234,7 @@ impl Run<'_> {
         }
         let name = &service.etcd.name;
         if service.kelson.process().is_some() {
-            self.findings
-                .problem(format!("both {name}.service and kelson.service are running."));
+            self.findings.problem(format!("both {name}.service and kelson.service are running."));
         }
         if !has_etcd_database(&service.etcd_dir) {
             self.findings.problem(format!(
@@ -327,14 +276,11 @@ impl Run<'_> {
         }
         service.halt()?;
         service.return_data()?;
-        match conversion
-            .leave(&service.etcd_dir, service.wal_dir.as_deref())?
-            .status()
-        {
-            Ok(status) if status.success() => Ok(
-                "Once all members have printed the same cluster id, run kelson-move start-etcd on each."
-                    .to_owned(),
-            ),
+        match conversion.leave(&service.etcd_dir, service.wal_dir.as_deref())?.status() {
+            Ok(status) if status.success() => {
+                Ok("Once all members have printed the same cluster id, run kelson-move start-etcd on each."
+                    .to_owned())
+            }
             _ => Err(anyhow!("kelson leave failed").into()),
         }
     }
@@ -350,8 +296,7 @@ impl Run<'_> {
                 "{directory} has no data of a stopped member in etcd's format. Run kelson-move to-etcd first."
             ));
         } else if service.wal_dir.is_none() && !service.etcd_dir.join("member/wal").is_dir() {
-            self.findings
-                .problem(format!("{directory} has no WAL. Pass --wal-dir."));
+            self.findings.problem(format!("{directory} has no WAL. Pass --wal-dir."));
         }
         service.check_paths_for_etcd(&mut self.findings);
         let user = Some(service.etcd.property("User")).filter(|user| !user.is_empty());
@@ -363,8 +308,6 @@ impl Run<'_> {
             return Ok(line);
         }
         service.start_etcd(service.keeps_user())?;
-        Ok(format!(
-            "etcd is starting. To follow its log, run: journalctl --unit {name} --follow"
-        ))
+        Ok(format!("etcd is starting. To follow its log, run: journalctl --unit {name} --follow"))
     }
 }

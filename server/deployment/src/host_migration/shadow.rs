@@ -29,11 +29,7 @@ impl Shadow {
         wal_dir: Option<&Path>,
     ) -> anyhow::Result<Self> {
         let credentials = member.files.path();
-        for path in paths::entries(credentials)
-            .iter()
-            .map(AsRef::as_ref)
-            .chain([credentials])
-        {
+        for path in paths::entries(credentials).iter().map(AsRef::as_ref).chain([credentials]) {
             std::os::unix::fs::chown(path, Some(account.uid), None)?;
         }
         let mut command = account.command(system::own_path()?);
@@ -41,51 +37,24 @@ impl Shadow {
             .args(["shadow", "--endpoints", member.client.url.as_str()])
             .env(EVENTS_VARIABLE, "1")
             .current_dir("/");
-        command
-            .arg("--etcd-data-dir")
-            .arg(data_dir)
-            .arg("--data-dir")
-            .arg(data_dir.join(BESIDE_MEMBER));
-        command
-            .arg("--etcd-wal-dir")
-            .arg(wal_dir.unwrap_or(Path::new("")));
+        command.arg("--etcd-data-dir").arg(data_dir).arg("--data-dir").arg(data_dir.join(BESIDE_MEMBER));
+        command.arg("--etcd-wal-dir").arg(wal_dir.unwrap_or(Path::new("")));
         let access = &member.client.access;
-        command.envs(
-            access
-                .tls
-                .trusted_ca_file
-                .iter()
-                .map(|path| ("ETCDCTL_CACERT", path)),
-        );
+        command.envs(access.tls.trusted_ca_file.iter().map(|path| ("ETCDCTL_CACERT", path)));
         if let Some(pair) = &access.tls.key_pair {
-            command
-                .env("ETCDCTL_CERT", &pair.certificate)
-                .env("ETCDCTL_KEY", &pair.key);
+            command.env("ETCDCTL_CERT", &pair.certificate).env("ETCDCTL_KEY", &pair.key);
         }
         if let Some((name, password)) = &access.credentials {
-            command
-                .env("ETCDCTL_USER", name)
-                .env("ETCDCTL_PASSWORD", password);
+            command.env("ETCDCTL_USER", name).env("ETCDCTL_PASSWORD", password);
         }
-        command.env(
-            "ETCDCTL_INSECURE_SKIP_TLS_VERIFY",
-            access.tls.self_signed.to_string(),
-        );
+        command.env("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", access.tls.self_signed.to_string());
         let errors = tempfile::tempfile()?;
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(errors.try_clone()?);
-        Ok(Self {
-            child: command.spawn().context("cannot start the shadow")?,
-            errors,
-        })
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(errors.try_clone()?);
+        Ok(Self { child: command.spawn().context("cannot start the shadow")?, errors })
     }
 
     pub(super) fn process(&self) -> Process {
-        Process {
-            pid: self.child.id().cast_signed(),
-        }
+        Process { pid: self.child.id().cast_signed() }
     }
 
     /// Waits until the copy is equal to etcd's data. It fails if the shadow exits first.

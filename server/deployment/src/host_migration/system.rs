@@ -47,9 +47,7 @@ pub(super) fn failure(program: &str, errors: &[u8]) -> String {
 
 /// Runs `program` with `arguments`, and returns its output without the final line break.
 pub(super) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    Ok(output(Command::new(program).args(arguments))?
-        .trim_end()
-        .to_owned())
+    Ok(output(Command::new(program).args(arguments))?.trim_end().to_owned())
 }
 
 /// Replaces the file at `path` atomically and durably, and creates its directory.
@@ -72,8 +70,7 @@ pub(super) fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    path.parent()
-        .map_or(Ok(()), |parent| create_directory(parent, 0o755))?;
+    path.parent().map_or(Ok(()), |parent| create_directory(parent, 0o755))?;
     fs::create_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
@@ -87,9 +84,7 @@ pub(super) fn remove(path: impl AsRef<Path>) -> anyhow::Result<()> {
         _ => fs::remove_file(path),
     };
     let sync = |()| File::open(path.parent().unwrap_or(path))?.sync_all();
-    removal
-        .and_then(sync)
-        .with_context(|| format!("cannot delete {}", path.display()))
+    removal.and_then(sync).with_context(|| format!("cannot delete {}", path.display()))
 }
 
 /// Returns the only line of the file at `path`, if it exists and is not empty.

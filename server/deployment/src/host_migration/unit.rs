@@ -31,29 +31,20 @@ pub(super) fn reload() -> anyhow::Result<()> {
 
 impl Unit {
     pub(super) fn new(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-        }
+        Self { name: name.to_owned() }
     }
 
     /// Returns the unit of etcd that a migration has blocked, if there is one.
     pub(super) fn blocked_etcd() -> Option<Self> {
         let directories = paths::entries(Path::new(UNITS));
-        let names = directories
-            .iter()
-            .filter_map(|path| paths::name_of(path).strip_suffix(".service.d"));
-        names
-            .filter(|name| is_name_for_etcd(name))
-            .map(Self::new)
-            .find(Self::is_blocked)
+        let names = directories.iter().filter_map(|path| paths::name_of(path).strip_suffix(".service.d"));
+        names.filter(|name| is_name_for_etcd(name)).map(Self::new).find(Self::is_blocked)
     }
 
     /// Returns the value of a property; empty if there is none. A list has one item on each line.
     pub(super) fn property(&self, name: &str) -> String {
         let output = run("systemctl", &["show", "--property", name, &self.name]).unwrap_or_default();
-        let values = output
-            .lines()
-            .map(|line| line.split_once('=').map_or(line, |(_, value)| value));
+        let values = output.lines().map(|line| line.split_once('=').map_or(line, |(_, value)| value));
         values.collect::<Vec<_>>().join("\n")
     }
 
@@ -78,10 +69,7 @@ impl Unit {
             return Some(Account::ROOT);
         }
         let (group, further_groups) = (self.property("Group"), self.property("SupplementaryGroups"));
-        let groups: Vec<_> = [&*group]
-            .into_iter()
-            .chain(further_groups.split_whitespace())
-            .collect();
+        let groups: Vec<_> = [&*group].into_iter().chain(further_groups.split_whitespace()).collect();
         Account::named(&user, &groups)
     }
 
@@ -99,11 +87,7 @@ impl Unit {
     }
 
     fn block_file(&self) -> PathBuf {
-        self.drop_in(if self.name == KELSON {
-            BLOCK_OF_KELSON
-        } else {
-            BLOCK_OF_ETCD
-        })
+        self.drop_in(if self.name == KELSON { BLOCK_OF_KELSON } else { BLOCK_OF_ETCD })
     }
 
     pub(super) fn is_blocked(&self) -> bool {
@@ -154,9 +138,6 @@ impl Unit {
     /// Returns its last line in the journal.
     pub(super) fn last_log_line(&self) -> anyhow::Result<String> {
         let filter = format!("_SYSTEMD_UNIT={}.service", self.name);
-        run(
-            "journalctl",
-            &["--quiet", "--no-pager", "--output=cat", "--lines=1", &filter],
-        )
+        run("journalctl", &["--quiet", "--no-pager", "--output=cat", "--lines=1", &filter])
     }
 }

@@ -58,8 +58,7 @@ fn is_literal(word: &str) -> bool {
 fn is_irrelevant(line: &str) -> bool {
     let words = shlex::split(line).unwrap_or_else(|| vec![line.to_owned()]);
     let sets_other_variable = |word: &String| {
-        word.split_once('=')
-            .is_some_and(|(name, _)| env_file::is_name(name) && !name.starts_with("ETCD_"))
+        word.split_once('=').is_some_and(|(name, _)| env_file::is_name(name) && !name.starts_with("ETCD_"))
     };
     let is_harmless = match words.split_first() {
         Some((first, _)) if ["ulimit", "umask"].contains(&&**first) => true,
@@ -88,9 +87,7 @@ impl EtcdCommand {
             // `systemctl show` has joined the words of the command line with spaces.
             return Self::of_words(shlex::split(&script.join(" "))?);
         }
-        fs::metadata(program)
-            .ok()
-            .filter(|file| file.len() <= SCRIPT_BYTES_MAX)?;
+        fs::metadata(program).ok().filter(|file| file.len() <= SCRIPT_BYTES_MAX)?;
         Self::of_script(&fs::read_to_string(program).ok()?, &arguments)
     }
 
@@ -103,11 +100,7 @@ impl EtcdCommand {
             return None;
         };
         let expand = |word: String| {
-            if word == "$@" {
-                arguments.to_vec()
-            } else {
-                vec![word]
-            }
+            if word == "$@" { arguments.to_vec() } else { vec![word] }
         };
         Self::of_words(shlex::split(command)?.into_iter().flat_map(expand).collect())
     }
@@ -134,11 +127,7 @@ impl EtcdCommand {
             }
         };
         let flags: Vec<_> = words.collect();
-        flags.iter().all(|word| is_literal(word)).then_some(Self {
-            program,
-            flags,
-            assignments,
-        })
+        flags.iter().all(|word| is_literal(word)).then_some(Self { program, flags, assignments })
     }
 
     fn of(unit: &Unit, variables: &Variables) -> Option<Self> {
@@ -158,9 +147,8 @@ impl EtcdCommand {
 /// Returns the assignments of `Environment=` in the `text` of the unit `name`. An empty line resets them.
 fn written_assignments(text: &str, name: &str) -> Vec<String> {
     let mut assignments = Vec::new();
-    for (_, line) in unit_text::settings_in(text, "Service")
-        .iter()
-        .filter(|(setting, _)| setting == "Environment")
+    for (_, line) in
+        unit_text::settings_in(text, "Service").iter().filter(|(setting, _)| setting == "Environment")
     {
         match shlex::split(&unit_text::expand(line, name).replace("%%", "%")) {
             Some(words) if words.is_empty() => assignments.clear(),
@@ -177,12 +165,8 @@ fn variables_of(unit: &Unit) -> Variables {
     if assignments.iter().any(|assignment| assignment == "[unprintable]") {
         assignments.splice(..0, written_assignments(&unit_text::text_of(unit), &unit.name));
     }
-    let pairs = assignments
-        .iter()
-        .filter_map(|assignment| assignment.split_once('='));
-    let mut variables: Variables = pairs
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect();
+    let pairs = assignments.iter().filter_map(|assignment| assignment.split_once('='));
+    let mut variables: Variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let files = unit.property("EnvironmentFiles");
     for pattern in files.split_whitespace().filter(|word| word.starts_with('/')) {
         // systemd expands wildcards in these paths as a shell does.
@@ -200,9 +184,8 @@ impl UnitSettings {
         let mut variables = variables_of(unit);
         let command = EtcdCommand::of(unit, &variables);
         let is_complete = command.is_some();
-        let (flags, assignments) = command
-            .map(|command| (command.flags, command.assignments))
-            .unwrap_or_default();
+        let (flags, assignments) =
+            command.map(|command| (command.flags, command.assignments)).unwrap_or_default();
         variables.extend(assignments);
         let mut known = ServerInvocation {
             flags,
@@ -246,12 +229,7 @@ mod tests {
 
     #[test]
     fn a_launcher_or_a_script_with_one_command_hides_no_setting() {
-        assert_eq!(
-            parse("/usr/bin/ionice -c 2 -n0 /usr/bin/etcd --name=a")
-                .unwrap()
-                .flags,
-            ["--name=a"]
-        );
+        assert_eq!(parse("/usr/bin/ionice -c 2 -n0 /usr/bin/etcd --name=a").unwrap().flags, ["--name=a"]);
         let of_script =
             |lines: &str| EtcdCommand::of_script(&format!("#!/bin/sh\n{lines}\n"), &["--name=a".to_owned()]);
         let command = of_script(

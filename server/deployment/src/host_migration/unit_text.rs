@@ -22,10 +22,7 @@ pub(super) fn text_of(unit: &Unit) -> String {
 
 /// Returns the names and the values of the settings in `text` that are in the section `section`.
 pub(super) fn settings_in(text: &str, section: &str) -> Vec<(String, String)> {
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', ';']));
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
     let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
     let mut is_in_section = false;
     let mut settings = Vec::new();
@@ -52,11 +49,7 @@ pub(super) fn expand(value: &str, name: &str) -> String {
         ("%I", instance),
     ];
     let expand_part = |part: &str| {
-        meanings
-            .iter()
-            .fold(part.to_owned(), |part, (specifier, meaning)| {
-                part.replace(specifier, meaning)
-            })
+        meanings.iter().fold(part.to_owned(), |part, (specifier, meaning)| part.replace(specifier, meaning))
     };
     value.split("%%").map(expand_part).collect::<Vec<_>>().join("%%")
 }

@@ -45,9 +45,8 @@ fn copied<'v>(
     variables: impl Iterator<Item = (&'v String, &'v String)>,
 ) -> anyhow::Result<Vec<(String, String)>> {
     let set = variables.filter(|(name, value)| !value.is_empty() && env_file::is_name(name));
-    let roles: Vec<_> = set
-        .filter_map(|(name, value)| Some((Role::of(provider, name)?, name, value)))
-        .collect();
+    let roles: Vec<_> =
+        set.filter_map(|(name, value)| Some((Role::of(provider, name)?, name, value))).collect();
     let is_temporary = roles.iter().any(|(role, ..)| *role == Role::Temporary);
     let mut copied: Vec<_> = roles
         .into_iter()
@@ -58,10 +57,7 @@ fn copied<'v>(
         })
         .collect();
     copied.sort();
-    copied
-        .into_iter()
-        .map(|(_, name, value)| Ok((name.clone(), quoted(name, value)?)))
-        .collect()
+    copied.into_iter().map(|(_, name, value)| Ok((name.clone(), quoted(name, value)?))).collect()
 }
 
 fn role_of(provider: Option<Provider>, name: &str) -> Option<Role> {
@@ -106,10 +102,7 @@ impl Archive {
         if let (Some(one), Some(other)) = (secrets.next(), secrets.next()) {
             bail!("the environment has both {one} and {other}; unset the one that the members must not use");
         }
-        if let Some((name, _)) = variables
-            .iter()
-            .find(|(name, _)| name == "AZURE_STORAGE_SAS_TOKEN")
-        {
+        if let Some((name, _)) = variables.iter().find(|(name, _)| name == "AZURE_STORAGE_SAS_TOKEN") {
             check_sas_token(arguments.variable(name).unwrap_or_default()).map_err(anyhow::Error::msg)?;
         }
         let file = match provider {
@@ -129,18 +122,9 @@ impl Archive {
         {
             let contents = std::fs::read_to_string(path)
                 .with_context(|| format!("cannot read the file in {variable}"))?;
-            files.push(NamedFile {
-                variable,
-                name: CA_BUNDLE,
-                contents,
-            });
+            files.push(NamedFile { variable, name: CA_BUNDLE, contents });
         }
-        Ok(Some(Self {
-            url: quoted("--archive-url", url)?,
-            provider,
-            variables,
-            files,
-        }))
+        Ok(Some(Self { url: quoted("--archive-url", url)?, provider, variables, files }))
     }
 
     /// Returns the lines that tell the user what the members get, or still need.
@@ -157,10 +141,7 @@ impl Archive {
         }));
         let mut note = String::new();
         if !copied_names.is_empty() {
-            note += &format!(
-                "The members get {} from this environment.\n",
-                copied_names.join(", ")
-            );
+            note += &format!("The members get {} from this environment.\n", copied_names.join(", "));
         }
         if lacks_key_id || !self.has_secret() {
             note += "The environment has no persistent credentials for the bucket. Unless the hosts have a \
@@ -190,30 +171,18 @@ impl Archive {
             _ => self.variables.iter().any(|(own, _)| own == name),
         };
         // A variable that `cluster.env` lacks was added to the members by the user, and is kept.
-        let exported = text
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("export ")?.split_once('='));
-        let copied_names = exported
-            .map(|(name, _)| name)
-            .filter(|name| cluster_env::exports(text, name));
+        let exported = text.lines().filter_map(|line| line.trim().strip_prefix("export ")?.split_once('='));
+        let copied_names = exported.map(|(name, _)| name).filter(|name| cluster_env::exports(text, name));
         copied_names.filter(is_replaced).chain(["ARCHIVE"]).collect()
     }
 
     /// Returns the `cluster.env` whose text is `text` with the archive's lines.
     pub(super) fn with_exports(&self, text: &str) -> String {
         let mut text = format!("{text}export ARCHIVE={}\n", self.url);
-        text.extend(
-            self.variables
-                .iter()
-                .map(|(name, value)| format!("export {name}={value}\n")),
-        );
+        text.extend(self.variables.iter().map(|(name, value)| format!("export {name}={value}\n")));
         // The directory may be moved. A file from the manual of release 0.6.0 has no CLUSTER_DIR, and is
         // loaded in its directory.
-        let directory = if text.contains("CLUSTER_DIR=") {
-            "CLUSTER_DIR"
-        } else {
-            "PWD"
-        };
+        let directory = if text.contains("CLUSTER_DIR=") { "CLUSTER_DIR" } else { "PWD" };
         for NamedFile { variable, name, .. } in &self.files {
             let line = format!("export {variable}=\"${directory}/{name}\"\n");
             if !text.contains(&line) {
@@ -225,16 +194,11 @@ impl Archive {
 
     /// Returns the archive's settings of `kelson.env`.
     pub(super) fn settings(&self, recipient: String) -> Vec<(&str, String)> {
-        let variables = self
-            .variables
+        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value.clone()));
+        let paths = self
+            .files
             .iter()
-            .map(|(name, value)| (name.as_str(), value.clone()));
-        let paths = self.files.iter().map(|file| {
-            (
-                file.variable.as_str(),
-                format!("{CONFIG_DIRECTORY}/{}", file.name),
-            )
-        });
+            .map(|file| (file.variable.as_str(), format!("{CONFIG_DIRECTORY}/{}", file.name)));
         let own = [("ETCD_ARCHIVE_URL", self.url.clone()), (RECIPIENT, recipient)];
         own.into_iter().chain(variables).chain(paths).collect()
     }
@@ -245,10 +209,7 @@ impl Archive {
         let mut changed_names = BTreeSet::new();
         for NamedFile { name, contents, .. } in &self.files {
             let members = directory.members()?.into_iter();
-            for path in members
-                .map(|member| format!("{member}/{name}"))
-                .chain([(*name).to_owned()])
-            {
+            for path in members.map(|member| format!("{member}/{name}")).chain([(*name).to_owned()]) {
                 directory.put(&path, contents.as_str());
                 changed_names.extend(directory.is_planned(&path).then_some(*name));
             }
@@ -299,18 +260,11 @@ impl Archive {
         let url = variables.get("ETCD_ARCHIVE_URL")?;
         let provider = Location::parse(url).ok()?.provider();
         let named = provider.into_iter().flat_map(|provider| {
-            [
-                (PATH_VARIABLE.to_owned(), GOOGLE_KEY),
-                (ca_variable(provider), CA_BUNDLE),
-            ]
+            [(PATH_VARIABLE.to_owned(), GOOGLE_KEY), (ca_variable(provider), CA_BUNDLE)]
         });
         let file = |(variable, name): (String, &'static str)| {
             let contents = String::from_utf8_lossy(files.get(name)?).into_owned();
-            role_of(provider, &variable).map(|_| NamedFile {
-                variable,
-                name,
-                contents,
-            })
+            role_of(provider, &variable).map(|_| NamedFile { variable, name, contents })
         };
         Some(Self {
             url: quoted("ETCD_ARCHIVE_URL", url).ok()?,

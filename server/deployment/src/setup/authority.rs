@@ -66,14 +66,9 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = new_key()?;
         let signed_certificate = params.self_signed(&key).context(CANNOT_ISSUE)?;
-        let pair = Pair {
-            key: key.serialize_pem(),
-            certificate: signed_certificate.pem(),
-        };
-        let authority = Self {
-            certificate: Certificate::of(&signed_certificate),
-            issuer: Issuer::new(params, key),
-        };
+        let pair = Pair { key: key.serialize_pem(), certificate: signed_certificate.pem() };
+        let authority =
+            Self { certificate: Certificate::of(&signed_certificate), issuer: Issuer::new(params, key) };
         Ok((authority, pair))
     }
 
@@ -174,13 +169,7 @@ impl Authority {
         let is_loopback = matches!(member.address, Address::Ip(ip) if ip.is_loopback());
         let stem = format!("{}/peer", member.name);
         let names = alternative_names(member, is_loopback)?;
-        self.issue(
-            directory,
-            &stem,
-            &member.name,
-            names,
-            &[Purpose::ServerAuth, Purpose::ClientAuth],
-        )
+        self.issue(directory, &stem, &member.name, names, &[Purpose::ServerAuth, Purpose::ClientAuth])
     }
 
     /// Plans a new key in `STEM.key`, and its certificate for the common name `name` in `STEM.crt`.
@@ -210,10 +199,7 @@ impl Authority {
     /// Returns a new key, and a certificate for it with the names and the purposes of `old`.
     pub(super) fn rekey(&self, old: &Certificate) -> anyhow::Result<Pair> {
         let key = new_key()?;
-        Ok(Pair {
-            certificate: self.sign_like(old, &key, &[])?,
-            key: key.serialize_pem(),
-        })
+        Ok(Pair { certificate: self.sign_like(old, &key, &[])?, key: key.serialize_pem() })
     }
 
     /// Returns a revocation list of `revoked`, in DER, which is the only form that etcd reads. `number` must
@@ -332,10 +318,7 @@ fn copy_name(name: &X509Name<'_>) -> Option<DistinguishedName> {
             Tag::Ia5String => DnValue::Ia5String(text.try_into().ok()?),
             _ => return None,
         };
-        copy.push(
-            DnType::from_oid(&attribute.attr_type().iter()?.collect::<Vec<_>>()),
-            value,
-        );
+        copy.push(DnType::from_oid(&attribute.attr_type().iter()?.collect::<Vec<_>>()), value);
     }
     let copied_count = copy.iter().count();
     let set_count = name.iter().count();

@@ -79,11 +79,7 @@ impl Certificate {
     /// Returns the certificate as a block of PEM.
     pub(super) fn pem(&self) -> String {
         // 48 bytes make one line of 64 characters.
-        let lines: String = self
-            .0
-            .chunks(48)
-            .map(|bytes| STANDARD.encode(bytes) + "\n")
-            .collect();
+        let lines: String = self.0.chunks(48).map(|bytes| STANDARD.encode(bytes) + "\n").collect();
         format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
     }
 
@@ -132,10 +128,7 @@ impl Certificate {
     /// Whether the certificate is valid for the host name or the address `host`.
     pub(crate) fn is_valid_for(&self, host: &str) -> bool {
         // The first name is the common name, which no TLS library of etcd's clients accepts.
-        self.names()
-            .iter()
-            .skip(1)
-            .any(|name| name == host.trim_matches(['[', ']']))
+        self.names().iter().skip(1).any(|name| name == host.trim_matches(['[', ']']))
     }
 
     /// Whether `kelson init` or `kelson cluster rotate-ca` has made this CA.
@@ -183,24 +176,18 @@ impl Certificate {
 
     /// Returns the identifier of the certificate's own key, if it states one.
     pub(super) fn key_id(&self) -> Option<Vec<u8>> {
-        self.parsed()
-            .extensions()
-            .iter()
-            .find_map(|extension| match extension.parsed_extension() {
-                ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
-                _ => None,
-            })
+        self.parsed().extensions().iter().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+            _ => None,
+        })
     }
 
     /// Returns the identifier of the issuer's key, if the certificate states one.
     fn issuer_key_id(&self) -> Option<Vec<u8>> {
-        self.parsed()
-            .extensions()
-            .iter()
-            .find_map(|extension| match extension.parsed_extension() {
-                ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0.to_vec()),
-                _ => None,
-            })
+        self.parsed().extensions().iter().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0.to_vec()),
+            _ => None,
+        })
     }
 
     /// Whether the certificate names `ca` as its issuer. The CAs of all clusters have the same names, so the
@@ -224,9 +211,7 @@ impl Certificate {
         ];
         let candidates =
             algorithms.map(|algorithm| PublicKey(info.subject_public_key.data.to_vec(), algorithm));
-        candidates
-            .into_iter()
-            .find(|key| key.subject_public_key_info() == info.raw)
+        candidates.into_iter().find(|key| key.subject_public_key_info() == info.raw)
     }
 }
 

@@ -109,29 +109,23 @@ fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErro
     let directory = Directory::open(directory_operand(arguments))?;
     let mut rows = vec![["FILE", "EXPIRES", "NAMES"].map(str::to_owned)];
     let mut errors = Vec::new();
-    let revocation_list = Revoked::read(&directory)
-        .map_err(|error| errors.push(format!("{error:#}")))
-        .unwrap_or_default();
+    let revocation_list =
+        Revoked::read(&directory).map_err(|error| errors.push(format!("{error:#}"))).unwrap_or_default();
     let expiry_cell = |certificate: &Certificate| match revocation_list.contains(certificate) {
         true => "REVOKED".to_owned(),
         false => expiry(certificate.expiry()),
     };
     for path in certificate_paths(&directory)? {
         match Certificate::read_all(&directory, &path) {
-            Ok(certificates) => rows.extend(certificates.iter().map(|certificate| {
-                [
-                    path.clone(),
-                    expiry_cell(certificate),
-                    certificate.names().join(", "),
-                ]
-            })),
+            Ok(certificates) => {
+                rows.extend(certificates.iter().map(|certificate| {
+                    [path.clone(), expiry_cell(certificate), certificate.names().join(", ")]
+                }))
+            }
             Err(error) => errors.push(format!("{error:#}")),
         }
     }
-    let rows: Vec<_> = rows
-        .into_iter()
-        .map(|row| row.map(|cell| printable(&cell)))
-        .collect();
+    let rows: Vec<_> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
     let column_width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let file_width = column_width(0);
     let date_width = column_width(1);
@@ -139,19 +133,12 @@ fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErro
         writeln!(output, "{file:file_width$}  {date:date_width$}  {names}")?;
     }
     if revocation_list.count() > 0 {
-        writeln!(
-            output,
-            "\nRevoked certificates in {}: {}.",
-            revocation::FILE,
-            revocation_list.count()
-        )?;
+        writeln!(output, "\nRevoked certificates in {}: {}.", revocation::FILE, revocation_list.count())?;
     }
     match Rotation::unfinished(&directory) {
-        Ok(Some(rotation)) => writeln!(
-            output,
-            "\nThe CAs are being replaced. {}",
-            rotation.stage.describe()
-        )?,
+        Ok(Some(rotation)) => {
+            writeln!(output, "\nThe CAs are being replaced. {}", rotation.stage.describe())?
+        }
         Ok(None) => {}
         Err(error) => errors.push(format!("{error:#}")),
     }
@@ -171,50 +158,35 @@ fn expiry(time: OffsetDateTime) -> String {
 
 fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut directory = open_for_change(arguments)?;
-    let authorities = [
-        Authority::for_issuing(&directory, PEER_CA)?,
-        Authority::for_issuing(&directory, CLIENT_CA)?,
-    ];
+    let authorities =
+        [Authority::for_issuing(&directory, PEER_CA)?, Authority::for_issuing(&directory, CLIENT_CA)?];
     let server_names = ServerNames::of(arguments, &directory.members()?)?;
     let [_, client_ca] = &authorities;
     let issuance_record = Issued::read(&directory, client_ca)?;
     let mut report = String::new();
     if revocation::restore_logged(&mut directory)? {
-        report += &format!(
-            "Regenerated {} with every revocation in trust.log.\n",
-            revocation::FILE
-        );
+        report += &format!("Regenerated {} with every revocation in trust.log.\n", revocation::FILE);
     }
     let revocation_list = Revoked::read(&directory)?;
     for path in certificate_paths(&directory)? {
         let chain = Certificate::read_all(&directory, &path)?;
         let display_path = printable(&path);
-        let is_authority = [PEER_CA, CLIENT_CA]
-            .iter()
-            .any(|stem| path == format!("{stem}.crt"));
-        let issuer = authorities
-            .iter()
-            .find(|authority| authority.has_issued(&chain[0]));
+        let is_authority = [PEER_CA, CLIENT_CA].iter().any(|stem| path == format!("{stem}.crt"));
+        let issuer = authorities.iter().find(|authority| authority.has_issued(&chain[0]));
         let is_single_leaf = chain.len() == 1 && !chain[0].is_ca();
         match issuer {
             _ if is_authority => {}
-            _ if revocation_list.contains(&chain[0]) => say(&format!(
-                "warning: {display_path} is not renewed, because it is revoked\n"
-            )),
+            _ if revocation_list.contains(&chain[0]) => {
+                say(&format!("warning: {display_path} is not renewed, because it is revoked\n"))
+            }
             Some(issuer) if is_single_leaf => {
                 let mut extra_names = Vec::new();
                 if let Some(member) = path.strip_suffix("/server.crt") {
                     extra_names = server_names.for_member(member);
-                    extra_names.extend(contradictions::logged_names(
-                        &Log::read(&directory, member)?,
-                        member,
-                    ));
+                    extra_names.extend(contradictions::logged_names(&Log::read(&directory, member)?, member));
                 }
                 renewal::renew(&mut directory, issuer, &path, &extra_names)?;
-                report += &format!(
-                    "Renewed {display_path} until {}.\n",
-                    issuer.expiry_of_issued().date()
-                );
+                report += &format!("Renewed {display_path} until {}.\n", issuer.expiry_of_issued().date());
             }
             _ => say(&format!(
                 "warning: {display_path} is not renewed, because it is a CA or a chain, or another CA issued it\n"
@@ -271,10 +243,7 @@ fn rekey(
     let former = clients::named(&directory, &authority.certificate, name)?.certificate;
     let pair = authority.rekey(&former)?;
     let destination = directory.unused_subdirectory(&format!(".rekeyed/{name}."));
-    for (file, contents) in [
-        (format!("{name}.key"), pair.key),
-        (format!("{name}.crt"), pair.certificate),
-    ] {
+    for (file, contents) in [(format!("{name}.key"), pair.key), (format!("{name}.crt"), pair.certificate)] {
         // The client may have taken its key away.
         if directory.has(&file) {
             directory.relocate_file(&file, &format!("{destination}/{file}"))?;
@@ -312,11 +281,7 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
             until.date()
         ));
     }
-    writeln!(
-        output,
-        "Certificates of {name} on the revocation list: {}.",
-        revocation.count
-    )?;
+    writeln!(output, "Certificates of {name} on the revocation list: {}.", revocation.count)?;
     match revocation.successor.map(|stem| printable(&stem)) {
         Some(stem) => writeln!(
             output,
@@ -324,10 +289,7 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
              Replace any copies of both."
         )?,
         None if keeps_present_key => writeln!(output, "{name}.key stays valid.")?,
-        None => writeln!(
-            output,
-            "For a new key, run 'kelson certs client {quoted_path} {name}'."
-        )?,
+        None => writeln!(output, "For a new key, run 'kelson certs client {quoted_path} {name}'.")?,
     }
     Ok(writeln!(
         output,

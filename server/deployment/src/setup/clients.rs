@@ -35,10 +35,7 @@ pub(super) fn of(directory: &Directory, ca: &Certificate) -> anyhow::Result<Vec<
             && !certificate.is_ca()
             && certificate.names_issuer(ca)
         {
-            clients.push(Client {
-                stem: stem.to_owned(),
-                certificate,
-            });
+            clients.push(Client { stem: stem.to_owned(), certificate });
         }
     }
     Ok(clients)
@@ -102,10 +99,7 @@ impl Issued {
         let has_file = directory.has(FILE);
         let mut record: Self = match has_file {
             true => serde_json::from_slice(&directory.read(FILE)?).map_err(|error| {
-                anyhow!(
-                    "cannot use {}: {error}; restore it from a copy, or delete it",
-                    directory.show(FILE)
-                )
+                anyhow!("cannot use {}: {error}; restore it from a copy, or delete it", directory.show(FILE))
             })?,
             false => Self::default(),
         };
@@ -137,19 +131,14 @@ impl Issued {
 
     /// Adds the certificates of `other` that this record lacks.
     pub(crate) fn merge(&mut self, other: &Self) {
-        other
-            .certificates
-            .iter()
-            .cloned()
-            .for_each(|entry| self.add(entry));
+        other.certificates.iter().cloned().for_each(|entry| self.add(entry));
         self.incomplete_until = self.incomplete_until.max(other.incomplete_until);
     }
 
     /// Returns the certificates that `other` lacks.
     pub(crate) fn without(&self, other: &Self) -> Self {
         let mut rest = self.clone();
-        rest.certificates
-            .retain(|entry| !other.certificates.iter().any(|known| known.is_same(entry)));
+        rest.certificates.retain(|entry| !other.certificates.iter().any(|known| known.is_same(entry)));
         rest
     }
 
@@ -184,10 +173,8 @@ impl Issued {
         let (name, own_key) = (present.common_name(), present.key_digest());
         let details = || self.entries_of(&name).filter_map(|entry| entry.details.as_ref());
         let first_expiry = |key: &str| details().filter(|own| own.key == key).map(|own| own.expiry).min();
-        let newest_other = details()
-            .filter(|other| other.key != own_key)
-            .map(|other| first_expiry(&other.key))
-            .max();
+        let newest_other =
+            details().filter(|other| other.key != own_key).map(|other| first_expiry(&other.key)).max();
         match newest_other {
             None => bail!(
                 "the cluster directory has no record of an older key of {name}. 'kelson certs client --new-key' issues a second key"
@@ -199,16 +186,8 @@ impl Issued {
             }
             Some(_) => {}
         }
-        let is_older = |entry: &&Entry| {
-            entry
-                .details
-                .as_ref()
-                .is_none_or(|details| details.key != own_key)
-        };
-        self.entries_of(&name)
-            .filter(is_older)
-            .map(Entry::serial)
-            .collect()
+        let is_older = |entry: &&Entry| entry.details.as_ref().is_none_or(|details| details.key != own_key);
+        self.entries_of(&name).filter(is_older).map(Entry::serial).collect()
     }
 
     /// Returns the serial numbers of all certificates of `common_name` whose key has a revoked certificate.
@@ -217,32 +196,22 @@ impl Issued {
         common_name: &str,
         is_revoked: impl Fn(&[u8]) -> bool,
     ) -> anyhow::Result<BTreeSet<Vec<u8>>> {
-        let keyed = || {
-            self.entries_of(common_name)
-                .filter_map(|entry| Some((&entry.details.as_ref()?.key, entry)))
-        };
+        let keyed =
+            || self.entries_of(common_name).filter_map(|entry| Some((&entry.details.as_ref()?.key, entry)));
         let revoked = keyed().filter(|(_, entry)| entry.serial().is_ok_and(|serial| is_revoked(&serial)));
         let keys: BTreeSet<_> = revoked.map(|(key, _)| key).collect();
-        keyed()
-            .filter(|(key, _)| keys.contains(key))
-            .map(|(_, entry)| entry.serial())
-            .collect()
+        keyed().filter(|(key, _)| keys.contains(key)).map(|(_, entry)| entry.serial()).collect()
     }
 
     /// Returns the Unix time at which the certificate with the hexadecimal `serial` expires, if that is
     /// known.
     pub(crate) fn expiry_of(&self, serial: &str) -> Option<i64> {
-        let entry = self
-            .certificates
-            .iter()
-            .find(|entry| entry.serial == serial.trim_start_matches('0'))?;
+        let entry = self.certificates.iter().find(|entry| entry.serial == serial.trim_start_matches('0'))?;
         Some(entry.details.as_ref()?.expiry)
     }
 
     fn entries_of(&self, common_name: &str) -> impl Iterator<Item = &Entry> {
-        self.certificates
-            .iter()
-            .filter(move |entry| entry.common_name == common_name)
+        self.certificates.iter().filter(move |entry| entry.common_name == common_name)
     }
 
     fn add(&mut self, entry: Entry) {

@@ -48,25 +48,17 @@ impl ClusterEnv {
             evaluate(directory, &text).map_err(|error| evaluation_error(&error.to_string()))?;
         let fields: Vec<_> = shell_output.split('\0').collect();
         let [members, endpoints, ssh_user, ca, certificate, key, user, ""] = fields[..] else {
-            return Err(evaluation_error(
-                "the shell reports an error; '. ./cluster.env' shows where",
-            ));
+            return Err(evaluation_error("the shell reports an error; '. ./cluster.env' shows where"));
         };
         let pair = |entry: &str| match entry.split_once('=') {
             Some((name, address)) => Ok((name.to_owned(), address.to_owned())),
-            None => Err(evaluation_error(&format!(
-                "{entry:?} in MEMBERS is not NAME=ADDRESS"
-            ))),
+            None => Err(evaluation_error(&format!("{entry:?} in MEMBERS is not NAME=ADDRESS"))),
         };
         let or_default =
             |value: &str, default: &str| if value.is_empty() { default } else { value }.to_owned();
         Ok(Self {
             members: members.split_whitespace().map(pair).collect::<Result<_, _>>()?,
-            endpoints: endpoints
-                .split(',')
-                .filter(|url| !url.is_empty())
-                .map(str::to_owned)
-                .collect(),
+            endpoints: endpoints.split(',').filter(|url| !url.is_empty()).map(str::to_owned).collect(),
             ssh_user: ssh_user.to_owned(),
             ca_file: or_default(ca, "client-ca.crt"),
             certificate_file: or_default(certificate, "root.crt"),
@@ -95,11 +87,8 @@ impl ClusterEnv {
             .filter(|line| !is_list(line))
             .map(|line| self.without_former_addresses(line) + "\n")
             .collect();
-        let members: Vec<_> = self
-            .members
-            .iter()
-            .map(|(name, address)| format!("{name}={address}"))
-            .collect();
+        let members: Vec<_> =
+            self.members.iter().map(|(name, address)| format!("{name}={address}")).collect();
         let members = quoted_list(&members.join(" "));
         let endpoints = quoted_list(&self.endpoints.join(","));
         let lists = format!("export MEMBERS={members}\nexport ETCDCTL_ENDPOINTS={endpoints}\n");
@@ -112,23 +101,15 @@ impl ClusterEnv {
     fn without_former_addresses(&self, line: &str) -> String {
         let address_in = |word: &str| {
             let (number, address) = word.strip_prefix('M')?.split_once('=')?;
-            number
-                .parse::<u32>()
-                .ok()
-                .map(|_| address.replace(['[', ']'], ""))
+            number.parse::<u32>().ok().map(|_| address.replace(['[', ']'], ""))
         };
         if !line.split(' ').all(|word| address_in(word).is_some()) {
             return line.to_owned();
         }
         let is_current = |address: String| {
-            self.members
-                .iter()
-                .any(|(_, listed)| listed.trim_matches(['[', ']']) == address)
+            self.members.iter().any(|(_, listed)| listed.trim_matches(['[', ']']) == address)
         };
-        line.split(' ')
-            .filter(|word| address_in(word).is_some_and(is_current))
-            .collect::<Vec<_>>()
-            .join(" ")
+        line.split(' ').filter(|word| address_in(word).is_some_and(is_current)).collect::<Vec<_>>().join(" ")
     }
 }
 
@@ -147,18 +128,13 @@ pub(crate) fn file_at_top(directory: &Directory, path: &str) -> Option<String> {
 /// mark as part of a word.
 pub(crate) fn read_text(directory: &Directory) -> anyhow::Result<String> {
     let text = directory.read_text(FILE)?;
-    Ok(text
-        .trim_start_matches(kelson_member::base::secret::BOM)
-        .replace("\r\n", "\n"))
+    Ok(text.trim_start_matches(kelson_member::base::secret::BOM).replace("\r\n", "\n"))
 }
 
 /// Whether the last line of `text` that begins with `export NAME=` gives the variable `name` a value.
 pub(super) fn exports(text: &str, name: &str) -> bool {
     let start = format!("export {name}=");
-    let value = text
-        .lines()
-        .rev()
-        .find_map(|line| line.trim().strip_prefix(&start));
+    let value = text.lines().rev().find_map(|line| line.trim().strip_prefix(&start));
     value.is_some_and(|value| !value.trim_matches(['"', '\'']).is_empty())
 }
 
@@ -166,17 +142,11 @@ pub(super) fn exports(text: &str, name: &str) -> bool {
 /// form stays, because it may set further variables.
 pub(super) fn without(text: &str, names: &[&str]) -> String {
     let is_removed = |line: &str| {
-        let (name, value) = line
-            .trim_start_matches("export ")
-            .split_once('=')
-            .unwrap_or_default();
+        let (name, value) = line.trim_start_matches("export ").split_once('=').unwrap_or_default();
         let words = shlex::split(value).unwrap_or_default();
         names.contains(&name.trim()) && matches!(&words[..], [word] if env_file::quote(word) == value.trim())
     };
-    text.lines()
-        .filter(|line| !is_removed(line))
-        .flat_map(|line| [line, "\n"])
-        .collect()
+    text.lines().filter(|line| !is_removed(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Returns the line of `cluster.env` that names the user as whom ssh logs in.
@@ -198,16 +168,9 @@ fn evaluate(directory: &Directory, text: &str) -> std::io::Result<String> {
     if exists {
         shell.current_dir(directory.root());
     }
-    shell
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null());
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut shell = shell.spawn()?;
-    shell
-        .stdin
-        .take()
-        .expect("it is piped")
-        .write_all(text.as_bytes())?;
+    shell.stdin.take().expect("it is piped").write_all(text.as_bytes())?;
     Ok(String::from_utf8_lossy(&shell.wait_with_output()?.stdout).into_owned())
 }
 

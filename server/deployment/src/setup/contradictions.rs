@@ -45,10 +45,7 @@ impl Contradiction {
     /// Returns the refusal to deploy this file of the member `name`. `directory` is the cluster directory as
     /// a word of a command line.
     pub(crate) fn refusal(&self, name: &str, directory: &str) -> String {
-        format!(
-            "{}, and then run this command again",
-            self.describe(name, directory)
-        )
+        format!("{}, and then run this command again", self.describe(name, directory))
     }
 
     /// Returns the cause and the first step of the remedy, without a full stop.
@@ -115,9 +112,7 @@ fn in_revocation_list(directory: &Directory, name: &str) -> anyhow::Result<Optio
     let revocations = logged_revocations(directory)?;
     let (variable, path) = revocation::SETTING;
     if revocations.is_empty()
-        || settings::of_member(directory, name)?
-            .get(variable)
-            .is_none_or(|own| own != path)
+        || settings::of_member(directory, name)?.get(variable).is_none_or(|own| own != path)
     {
         return Ok(None);
     }

@@ -20,10 +20,7 @@ pub(crate) fn active_id(contents: &[u8]) -> Option<String> {
 pub(crate) fn merged(wanted: &[u8], installed: &[u8]) -> Vec<u8> {
     let mut merged = wanted.to_vec();
     let wanted_keys = keys_in(wanted);
-    for key in keys_in(installed)
-        .into_iter()
-        .filter(|key| !wanted_keys.contains(key))
-    {
+    for key in keys_in(installed).into_iter().filter(|key| !wanted_keys.contains(key)) {
         if !merged.ends_with(b"\n") {
             merged.push(b'\n');
         }
@@ -35,25 +32,18 @@ pub(crate) fn merged(wanted: &[u8], installed: &[u8]) -> Vec<u8> {
 /// Whether the file `wanted` lacks the newest key of the file `installed`, as that of an outdated directory
 /// does.
 pub(crate) fn lacks_newest(wanted: &[u8], installed: &[u8]) -> bool {
-    keys_in(installed)
-        .first()
-        .is_some_and(|newest| !keys_in(wanted).contains(newest))
+    keys_in(installed).first().is_some_and(|newest| !keys_in(wanted).contains(newest))
 }
 
 /// Whether the file `other` has put a newer key in front of the newest key of the file `contents`.
 pub(super) fn is_superseded_by(contents: &[u8], other: &[u8]) -> bool {
-    keys_in(contents)
-        .first()
-        .is_some_and(|newest| keys_in(other).iter().skip(1).any(|key| key == newest))
+    keys_in(contents).first().is_some_and(|newest| keys_in(other).iter().skip(1).any(|key| key == newest))
 }
 
 fn keys_in(contents: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(contents);
     let lines = text.lines().map(|line| secret::bare(line).trim());
-    lines
-        .filter(|line| active_id(line.as_bytes()).is_some())
-        .map(str::to_owned)
-        .collect()
+    lines.filter(|line| active_id(line.as_bytes()).is_some()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]

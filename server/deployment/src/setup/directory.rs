@@ -61,12 +61,7 @@ impl Directory {
                 root.display()
             )),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("use", root, error)),
-            _ => Ok(Self {
-                root: root.to_owned(),
-                changes: Vec::new(),
-                removals: Vec::new(),
-                _lock: None,
-            }),
+            _ => Ok(Self { root: root.to_owned(), changes: Vec::new(), removals: Vec::new(), _lock: None }),
         }
     }
 
@@ -76,22 +71,14 @@ impl Directory {
         // Some network file systems cannot lock a directory. The commands are still safe one at a time.
         let _ = lock.lock();
         // A cluster without TLS has no CA.
-        if !["client-ca.crt", "cluster.env"]
-            .iter()
-            .any(|file| root.join(file).exists())
-        {
+        if !["client-ca.crt", "cluster.env"].iter().any(|file| root.join(file).exists()) {
             bail!(
                 "{} has no client-ca.crt, so it is not a cluster directory from 'kelson init' or 'kelson \
                  cluster pull'",
                 root.display()
             );
         }
-        Ok(Self {
-            root: root.to_owned(),
-            changes: Vec::new(),
-            removals: Vec::new(),
-            _lock: Some(lock),
-        })
+        Ok(Self { root: root.to_owned(), changes: Vec::new(), removals: Vec::new(), _lock: Some(lock) })
     }
 
     /// Returns the path of the directory itself.
@@ -149,10 +136,7 @@ impl Directory {
     /// is not missing, so that the caller's read reports the cause.
     pub(crate) fn is_missing(&self, path: &str) -> bool {
         let location = self.root.join(path);
-        let is_planned = self
-            .changes
-            .iter()
-            .any(|change| change.path.starts_with(&location));
+        let is_planned = self.changes.iter().any(|change| change.path.starts_with(&location));
         !is_planned && (self.is_relocated(path) || matches!(location.try_exists(), Ok(false)))
     }
 
@@ -172,16 +156,8 @@ impl Directory {
         let mut paths = self.files(path)?;
         for name in self.names(path)? {
             let child_path = format!("{path}/{name}");
-            if self
-                .path(&child_path)
-                .symlink_metadata()
-                .is_ok_and(|metadata| metadata.is_dir())
-            {
-                paths.extend(
-                    self.tree(&child_path)?
-                        .iter()
-                        .map(|file| format!("{name}/{file}")),
-                );
+            if self.path(&child_path).symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+                paths.extend(self.tree(&child_path)?.iter().map(|file| format!("{name}/{file}")));
             }
         }
         Ok(paths)
@@ -197,10 +173,8 @@ impl Directory {
     /// Returns the sorted names in the subdirectory `path`, without the hidden ones.
     pub(super) fn names(&self, path: &str) -> anyhow::Result<Vec<String>> {
         let path = self.root.join(path);
-        let planned_names = self
-            .changes
-            .iter()
-            .filter_map(|change| change.path.strip_prefix(&path).ok()?.iter().next());
+        let planned_names =
+            self.changes.iter().filter_map(|change| change.path.strip_prefix(&path).ok()?.iter().next());
         let mut names: Vec<_> = planned_names.map(OsStr::to_owned).collect();
         match fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Ok(entries) => names.extend(entries.iter().map(fs::DirEntry::file_name)),
@@ -209,10 +183,7 @@ impl Directory {
                 if error.kind() == io::ErrorKind::NotFound && (!names.is_empty() || path == self.root) => {}
             Err(error) => return Err(io_error("list", &path, error)),
         }
-        let mut names: Vec<_> = names
-            .into_iter()
-            .filter_map(|name| name.into_string().ok())
-            .collect();
+        let mut names: Vec<_> = names.into_iter().filter_map(|name| name.into_string().ok()).collect();
         names.retain(|name| !name.starts_with('.'));
         names.sort();
         names.dedup();
@@ -254,15 +225,8 @@ impl Directory {
     /// Plans new contents for a certificate, a file of settings or a copy of a bucket's
     /// credentials. The file keeps its mode and its owner.
     pub(crate) fn replace(&mut self, path: &str, contents: String) {
-        assert!(
-            [".crt", ".env", ".json"].iter().any(|end| path.ends_with(end)),
-            "{path} may hold a key"
-        );
-        if self
-            .read(path)
-            .ok()
-            .is_none_or(|former| former != contents.as_bytes())
-        {
+        assert!([".crt", ".env", ".json"].iter().any(|end| path.ends_with(end)), "{path} may hold a key");
+        if self.read(path).ok().is_none_or(|former| former != contents.as_bytes()) {
             self.plan(path, contents.into(), Kind::Replace);
         }
     }
@@ -381,10 +345,9 @@ impl Directory {
             let (result, path) = match step {
                 Undo::RemoveDirectory(path) => (fs::remove_dir(&path), path),
                 Undo::RemoveFile(path) => (fs::remove_file(&path), path),
-                Undo::Restore(copy, path) => (
-                    copy.persist(&path).map(drop).map_err(|failure| failure.error),
-                    path,
-                ),
+                Undo::Restore(copy, path) => {
+                    (copy.persist(&path).map(drop).map_err(|failure| failure.error), path)
+                }
             };
             if let Err(error) = result {
                 cause = anyhow!("{cause:#}; {:#}", io_error("undo the change of", &path, error));
@@ -398,11 +361,7 @@ impl Directory {
     fn remove_relocated(&self) -> anyhow::Result<()> {
         for path in &self.removals {
             fs::remove_file(path).map_err(|error| io_error("remove", path, error))?;
-            for directory in path
-                .ancestors()
-                .skip(1)
-                .take_while(|ancestor| *ancestor != self.root)
-            {
+            for directory in path.ancestors().skip(1).take_while(|ancestor| *ancestor != self.root) {
                 // The removal fails for a directory that has other files.
                 let _ = fs::remove_dir(directory);
             }
@@ -421,9 +380,7 @@ impl Directory {
         for (Change { path, .. }, (file, former)) in self.changes.iter().zip(staged_files) {
             let rename_result = match former {
                 Some(former) => file.persist(path).map(|_| Undo::Restore(former, path.clone())),
-                None => file
-                    .persist_noclobber(path)
-                    .map(|_| Undo::RemoveFile(path.clone())),
+                None => file.persist_noclobber(path).map(|_| Undo::RemoveFile(path.clone())),
             };
             undo_log.push(rename_result.map_err(|failure| io_error("write", path, failure.error))?);
         }
@@ -473,9 +430,7 @@ impl Change {
 }
 
 fn parent(path: &Path) -> &Path {
-    path.parent()
-        .filter(|parent| *parent != Path::new(""))
-        .unwrap_or(Path::new("."))
+    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }
 
 fn create_directories(path: &Path, undo_log: &mut Vec<Undo>) -> io::Result<()> {
@@ -489,10 +444,7 @@ fn create_directories(path: &Path, undo_log: &mut Vec<Undo>) -> io::Result<()> {
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut contents = Vec::new();
-    match File::open(path)?
-        .take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut contents)? as u64
-    {
+    match File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut contents)? as u64 {
         ..=FILE_BYTES_MAX => Ok(contents),
         _ => Err(io::ErrorKind::FileTooLarge.into()),
     }
@@ -518,9 +470,7 @@ mod tests {
         directory.create("data.keys", "new");
         assert!(directory.commit().unwrap_err().to_string().contains("data.keys"));
         let left = fs::read_dir(scratch.path()).unwrap();
-        let contents: Vec<_> = left
-            .map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap())
-            .collect();
+        let contents: Vec<_> = left.map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap()).collect();
         assert_eq!(contents, ["former"; 3]);
     }
 }

@@ -72,9 +72,7 @@ pub(crate) fn parse_leniently(text: &str) -> Variables {
 
 /// Returns the last value that `text` gives the variable `name`, unless that value is empty.
 pub(crate) fn value(text: &str, name: &str) -> Option<String> {
-    let last = statements(text)
-        .filter(|statement| statement.is_meant_for(name))
-        .last()?;
+    let last = statements(text).filter(|statement| statement.is_meant_for(name)).last()?;
     Some(last.value).filter(|value| !value.is_empty())
 }
 
@@ -82,16 +80,10 @@ pub(crate) fn value(text: &str, name: &str) -> Option<String> {
 /// assignment of its variable, or is appended.
 pub(crate) fn with(text: &str, settings: &[(&str, String)]) -> String {
     let existing_statements: Vec<_> = statements(text).collect();
-    let mut lines: Vec<_> = existing_statements
-        .iter()
-        .map(|statement| statement.text.to_owned())
-        .collect();
+    let mut lines: Vec<_> = existing_statements.iter().map(|statement| statement.text.to_owned()).collect();
     for (name, value) in settings {
         let line = format!("{name}={value}");
-        match existing_statements
-            .iter()
-            .rposition(|statement| statement.is_meant_for(name))
-        {
+        match existing_statements.iter().rposition(|statement| statement.is_meant_for(name)) {
             Some(index) => lines[index] = line,
             None => lines.push(line),
         }
@@ -143,17 +135,13 @@ pub(crate) fn changed_names<'a>(
     other: &'a Variables,
 ) -> impl Iterator<Item = &'a String> {
     let names: BTreeSet<_> = one.keys().chain(other.keys()).collect();
-    names
-        .into_iter()
-        .filter(|name| one.get(*name) != other.get(*name))
+    names.into_iter().filter(|name| one.get(*name) != other.get(*name))
 }
 
 /// Whether `name` can be that of a variable.
 pub(crate) fn is_name(name: &str) -> bool {
     name.starts_with(|first: char| !first.is_ascii_digit())
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
 fn statements(mut text: &str) -> impl Iterator<Item = Statement<'_>> {
@@ -163,10 +151,7 @@ fn statements(mut text: &str) -> impl Iterator<Item = Statement<'_>> {
         }
         let statement = Statement::first_of(text);
         let rest = &text[statement.text.len()..];
-        text = rest
-            .strip_prefix("\r\n")
-            .or(rest.strip_prefix(LINE_ENDS))
-            .unwrap_or(rest);
+        text = rest.strip_prefix("\r\n").or(rest.strip_prefix(LINE_ENDS)).unwrap_or(rest);
         Some(statement)
     })
 }
@@ -181,12 +166,7 @@ impl<'a> Statement<'a> {
                 true => Some(Mistake::StrayBackslash),
                 false => mistake_in_ignored(line),
             };
-            return Self {
-                text: line,
-                name: "",
-                value: String::new(),
-                mistake,
-            };
+            return Self { text: line, name: "", value: String::new(), mistake };
         };
         let value_start = name.len() + 1;
         let mut value = Value::first_of(&text[value_start..]);
@@ -207,16 +187,10 @@ impl<'a> Statement<'a> {
                 .map(Mistake::Invisible)
         } else {
             // An ignored assignment can still swallow the lines below it.
-            mistake_in_ignored(line).or(value
-                .mistake
-                .filter(|mistake| !matches!(mistake, Mistake::TrailingComment)))
+            mistake_in_ignored(line)
+                .or(value.mistake.filter(|mistake| !matches!(mistake, Mistake::TrailingComment)))
         };
-        Self {
-            text: &text[..value_start + value.source_bytes],
-            name,
-            value: value.text,
-            mistake,
-        }
+        Self { text: &text[..value_start + value.source_bytes], name, value: value.text, mistake }
     }
 
     /// Whether the statement looks like an assignment of `name`. So an edit also repairs a line that has an
@@ -260,8 +234,7 @@ impl Value {
             match character {
                 _ if character == quote => return characters.as_str(),
                 '\\' if quote == '"' && characters.as_str().starts_with(['"', '\\', '`', '$', '\n']) => {
-                    self.text
-                        .extend(characters.next().filter(|escaped| *escaped != '\n'));
+                    self.text.extend(characters.next().filter(|escaped| *escaped != '\n'));
                 }
                 _ => self.text.push(character),
             }
@@ -362,10 +335,7 @@ mod tests {
             assert_eq!(without(&text, &["A"]), "# note\n\nB='b'\n");
             let settings = [("A", "new".to_owned()), ("C", "c".to_owned())];
             assert_eq!(with(&text, &settings), "# note\nA=new\n\nB='b'\nC=c\n");
-            assert_eq!(
-                format!("{:#}", parse(&(text + "junk")).unwrap_err()),
-                "line 5 is not NAME=VALUE"
-            );
+            assert_eq!(format!("{:#}", parse(&(text + "junk")).unwrap_err()), "line 5 is not NAME=VALUE");
         }
     }
 
@@ -380,17 +350,7 @@ mod tests {
     #[test]
     fn systemd_and_a_shell_read_a_quoted_value_back() {
         let awkward = r#"it's "a" $(b) `c` \ %d \"#;
-        for value in [
-            "",
-            "a=b,c",
-            "a^b",
-            " a # b ",
-            "\"$a\"",
-            "caf\u{e9}!",
-            "it's",
-            r"a\nb",
-            awkward,
-        ] {
+        for value in ["", "a=b,c", "a^b", " a # b ", "\"$a\"", "caf\u{e9}!", "it's", r"a\nb", awkward] {
             let assignment = format!("A={}", quoted("A", value).unwrap());
             assert_eq!(parse(&assignment).unwrap()["A"], value);
             let shell = std::process::Command::new("sh")

@@ -79,13 +79,8 @@ pub(crate) fn set(directory: &mut Directory, name: &str, variable: &str, value: 
 /// Returns the `kelson.env` whose text is `text`, with `value` for `variable`. An empty `value` deletes the
 /// variable. Its flag is deleted from `FLAGS`, because a member refuses a setting that is both.
 pub(crate) fn with_setting(text: &str, variable: &str, value: &str) -> anyhow::Result<String> {
-    let flag = variable
-        .trim_start_matches("ETCD_")
-        .to_lowercase()
-        .replace('_', "-");
-    let words = env_file::value(text, FLAGS)
-        .and_then(|flags| shlex::split(&flags))
-        .unwrap_or_default();
+    let flag = variable.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
+    let words = env_file::value(text, FLAGS).and_then(|flags| shlex::split(&flags)).unwrap_or_default();
     let (_, other_words) = settings::split_off_flag(&words, &flag);
     let mut assignments = Vec::new();
     if other_words != words {
@@ -94,10 +89,7 @@ pub(crate) fn with_setting(text: &str, variable: &str, value: &str) -> anyhow::R
         assignments.push((FLAGS, env_file::quoted(FLAGS, &flags)?));
     }
     if value.is_empty() {
-        return Ok(env_file::without(
-            &env_file::with(text, &assignments),
-            &[variable],
-        ));
+        return Ok(env_file::without(&env_file::with(text, &assignments), &[variable]));
     }
     assignments.push((variable, env_file::quoted(variable, value)?));
     Ok(env_file::with(text, &assignments))
@@ -112,21 +104,14 @@ pub(super) fn self_contained(directory: &Directory, name: &str) -> anyhow::Resul
     }
     let config_path = env_file::value(&text, CONFIG_FILE);
     let is_config_outside = config_path.is_some_and(|path| settings::delivered_path(path.as_ref()).is_none());
-    let replaced_sources: &[&str] = if is_config_outside {
-        &[FLAGS, CONFIG_FILE]
-    } else {
-        &[FLAGS]
-    };
+    let replaced_sources: &[&str] = if is_config_outside { &[FLAGS, CONFIG_FILE] } else { &[FLAGS] };
     let mut assignments = Vec::new();
     for (variable, value) in &unit.variables {
         if env_file::value(&text, variable).is_none() {
             assignments.push((variable.as_str(), env_file::quoted(variable, value)?));
         }
     }
-    Ok(env_file::with(
-        &env_file::without(&text, replaced_sources),
-        &assignments,
-    ))
+    Ok(env_file::with(&env_file::without(&text, replaced_sources), &assignments))
 }
 
 /// Plans to move the settings that the member `name` had in its unit into its `kelson.env`, because its
@@ -144,10 +129,7 @@ pub(crate) fn inline_unit_settings(directory: &mut Directory, name: &str) -> any
 
 /// Returns the URLs that the variable `name` lists; none if it is unset or invalid.
 pub(crate) fn urls(variables: &Variables, name: &str) -> Vec<Url> {
-    variables
-        .get(name)
-        .and_then(|list| Url::parse_list(list).ok())
-        .unwrap_or_default()
+    variables.get(name).and_then(|list| Url::parse_list(list).ok()).unwrap_or_default()
 }
 
 /// Whether `url` leads each host to itself.
@@ -162,24 +144,15 @@ pub(super) fn peer_host(variables: &Variables) -> Option<String> {
 
 /// Returns the names and the peer URLs in the `ETCD_INITIAL_CLUSTER` of `variables`.
 pub(crate) fn listed_peers(variables: &Variables) -> impl Iterator<Item = (&str, &str)> {
-    let entries = variables
-        .get(INITIAL_CLUSTER)
-        .into_iter()
-        .flat_map(|list| list.split(','));
+    let entries = variables.get(INITIAL_CLUSTER).into_iter().flat_map(|list| list.split(','));
     entries.filter_map(|entry| entry.trim().split_once('='))
 }
 
 /// Returns `cluster.env`.
 pub(super) fn of_cluster(members: &[MemberAddress]) -> String {
-    let addresses: Vec<_> = members
-        .iter()
-        .zip(1..)
-        .map(|(member, number)| format!("M{number}={}", member.address))
-        .collect();
-    let pairs: Vec<_> = members
-        .iter()
-        .map(|member| format!("{}={}", member.name, member.address))
-        .collect();
+    let addresses: Vec<_> =
+        members.iter().zip(1..).map(|(member, number)| format!("M{number}={}", member.address)).collect();
+    let pairs: Vec<_> = members.iter().map(|member| format!("{}={}", member.name, member.address)).collect();
     let endpoints: Vec<_> = members.iter().map(MemberAddress::client_url).collect();
     format!(
         r#"{CLUSTER_ENV_TITLE}
@@ -197,20 +170,12 @@ export ETCDCTL_CACERT="$CLUSTER_DIR/client-ca.crt" ETCDCTL_CERT="$CLUSTER_DIR/ro
 
 /// Returns the `kelson.env` of a member that bootstraps the cluster of `members`.
 pub(super) fn of_founder(member: &MemberAddress, members: &[MemberAddress], token: &str) -> String {
-    let cluster: Vec<_> = members
-        .iter()
-        .map(|founder| format!("{}={}", founder.name, founder.peer_url()))
-        .collect();
+    let cluster: Vec<_> =
+        members.iter().map(|founder| format!("{}={}", founder.name, founder.peer_url())).collect();
     let mut member_settings = vec![("ETCD_NAME", member.name.clone())];
     member_settings.extend(address_settings(member, &Variables::new()));
-    member_settings.extend([
-        (INITIAL_CLUSTER, cluster.join(",")),
-        (CLUSTER_STATE, "new".to_owned()),
-    ]);
-    format!(
-        "{}{CLUSTER_TOKEN}={token}\n{COMMON}",
-        env_file::with("", &member_settings)
-    )
+    member_settings.extend([(INITIAL_CLUSTER, cluster.join(",")), (CLUSTER_STATE, "new".to_owned())]);
+    format!("{}{CLUSTER_TOKEN}={token}\n{COMMON}", env_file::with("", &member_settings))
 }
 
 /// Returns the `kelson.env` of a new `member` with the settings of another, whose file is `model` and whose
@@ -240,9 +205,7 @@ pub(super) fn of_moved(
 /// Returns the `kelson.env` whose text is `text`, with `member_settings`, for a member that never bootstraps.
 fn joining(text: String, mut member_settings: Vec<(&str, String)>) -> anyhow::Result<String> {
     member_settings.push((CLUSTER_STATE, "existing".to_owned()));
-    member_settings
-        .iter()
-        .try_fold(text, |text, (name, value)| with_setting(&text, name, value))
+    member_settings.iter().try_fold(text, |text, (name, value)| with_setting(&text, name, value))
 }
 
 /// Returns the URLs of `member`. They have the schemes and the ports of those in `model`, and else those of
@@ -253,37 +216,23 @@ fn address_settings(member: &MemberAddress, model: &Variables) -> Vec<(&'static 
     let mut member_settings = Vec::new();
     for (name, default_scheme, default_port) in URL_SETTINGS {
         let is_listener = name.starts_with("ETCD_LISTEN_");
-        let host = if is_listener {
-            member.address.for_listening()
-        } else {
-            member.address.to_string()
-        };
+        let host = if is_listener { member.address.for_listening() } else { member.address.to_string() };
         let (mut local_urls, public_urls): (Vec<_>, Vec<_>) = urls(model, name)
             .into_iter()
             .partition(|url| is_local(url) && Some(url.host()) != model_host.as_deref());
         // A witness advertises no client URL, but its listener shows the scheme and the port.
         let listeners = urls(model, &name.replace("ADVERTISE", "LISTEN"));
-        let example = if is_listener {
-            public_urls.first()
-        } else {
-            public_urls.first().or(listeners.first())
-        };
+        let example =
+            if is_listener { public_urls.first() } else { public_urls.first().or(listeners.first()) };
         let own_url = match example {
             Some(url) => Some(format!("{}://{host}:{}", url.scheme().name(), url.port())),
             None if is_listener && model.contains_key("ETCD_LISTEN_PEER_URLS") => None,
             None => Some(format!("{default_scheme}://{host}:{default_port}")),
         };
         // A wildcard takes the port on loopback too.
-        let wildcard_port = if host == "0.0.0.0" {
-            example.map(Url::port)
-        } else {
-            None
-        };
+        let wildcard_port = if host == "0.0.0.0" { example.map(Url::port) } else { None };
         local_urls.retain(|url| is_listener && Some(url.port()) != wildcard_port);
-        let list: Vec<_> = own_url
-            .into_iter()
-            .chain(local_urls.iter().map(Url::to_string))
-            .collect();
+        let list: Vec<_> = own_url.into_iter().chain(local_urls.iter().map(Url::to_string)).collect();
         member_settings.extend((!list.is_empty()).then(|| (name, list.join(","))));
     }
     member_settings
@@ -298,10 +247,9 @@ mod tests {
         let model = "ETCD_LISTEN_PEER_URLS=http://10.0.0.1:7001\nETCD_INITIAL_ADVERTISE_PEER_URLS=http://10.0.0.1:7001\n\
                      ETCD_LISTEN_CLIENT_URLS=http://10.0.0.1:4001,http://127.0.0.1:4001\n";
         let variables = env_file::parse(model).unwrap();
-        for (address, listeners) in [
-            ("10.0.0.4", "http://10.0.0.4:4001,http://127.0.0.1:4001"),
-            ("db4", "http://0.0.0.0:4001"),
-        ] {
+        for (address, listeners) in
+            [("10.0.0.4", "http://10.0.0.4:4001,http://127.0.0.1:4001"), ("db4", "http://0.0.0.0:4001")]
+        {
             let member = MemberAddress::parse(&format!("m4={address}")).unwrap();
             let joiner = env_file::parse(&of_joiner(&member, model, &variables).unwrap()).unwrap();
             assert_eq!(joiner["ETCD_LISTEN_CLIENT_URLS"], listeners);
@@ -319,10 +267,7 @@ mod tests {
             "existing",
         );
         let variables = env_file::parse(&text.unwrap()).unwrap();
-        assert_eq!(
-            [&variables[FLAGS], &variables[CLUSTER_STATE]],
-            ["--debug '--name=a b'", "existing"]
-        );
+        assert_eq!([&variables[FLAGS], &variables[CLUSTER_STATE]], ["--debug '--name=a b'", "existing"]);
     }
 
     #[test]
@@ -331,9 +276,6 @@ mod tests {
         let words = flags.map(env_file::quote).join(" ") + " --log-level=info";
         let text = format!("FLAGS={}\n", env_file::quote(&words));
         let edited = with_setting(&text, "ETCD_LOG_LEVEL", "warn").unwrap();
-        assert_eq!(
-            shlex::split(&env_file::parse(&edited).unwrap()[FLAGS]).unwrap(),
-            flags
-        );
+        assert_eq!(shlex::split(&env_file::parse(&edited).unwrap()[FLAGS]).unwrap(), flags);
     }
 }

@@ -21,10 +21,7 @@ fn append_rules(path: &Path) -> io::Result<()> {
         contents => contents?,
     };
     let existing = String::from_utf8_lossy(&existing);
-    if RULES
-        .iter()
-        .all(|rule| existing.lines().any(|line| line == *rule))
-    {
+    if RULES.iter().all(|rule| existing.lines().any(|line| line == *rule)) {
         return Ok(());
     }
     let mut file = File::options().create(true).append(true).mode(0o600).open(path)?;

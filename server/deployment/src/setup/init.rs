@@ -69,9 +69,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             "--ssh-user and --tls-san are for a new cluster; later, set SSH_USER in cluster.env, or pass --tls-san to \
              'kelson certs renew'",
         )),
-        ([], None) => Err(CommandError::syntax(
-            "it requires NAME=ADDRESS for each member, such as m1=10.0.0.1",
-        )),
+        ([], None) => {
+            Err(CommandError::syntax("it requires NAME=ADDRESS for each member, such as m1=10.0.0.1"))
+        }
         ([], Some(archive)) => {
             let mut directory = Directory::open(root)?;
             archive.plan(&mut directory)?;
@@ -105,9 +105,7 @@ fn parse_members(operands: &[String]) -> anyhow::Result<Vec<MemberAddress>> {
     let mut members = Vec::<MemberAddress>::new();
     for operand in operands {
         let member = MemberAddress::parse(operand)?;
-        members
-            .iter()
-            .try_for_each(|other| member.check_compatible_with(other))?;
+        members.iter().try_for_each(|other| member.check_compatible_with(other))?;
         members.push(member);
     }
     Ok(members)
@@ -142,10 +140,7 @@ fn create(
     for member in members {
         peer_ca.issue_peer(&mut directory, member)?;
         client_ca.issue_server(&mut directory, member, &server_names.for_member(&member.name))?;
-        let settings = env_file::with(
-            &environment::of_founder(member, members, &token),
-            &archive_settings,
-        );
+        let settings = env_file::with(&environment::of_founder(member, members, &token), &archive_settings);
         for (file, contents) in [
             ("peer-ca.crt", &peer_bundle),
             ("client-ca.crt", &client_bundle),

@@ -41,11 +41,7 @@ pub(crate) fn add(
     let model = model.context("the cluster directory has no member whose settings could be copied")?;
     check_compatible_with_others(directory, member)?;
     let entries = initial_cluster_entries(directory, &model)?;
-    let names = [
-        &server_names::shared_by(directory, &directory.members()?)?,
-        further,
-    ]
-    .concat();
+    let names = [&server_names::shared_by(directory, &directory.members()?)?, further].concat();
     issue_certificates(directory, member, &names)?;
     derive(directory, member, &model)?;
     enter(directory, member, entries)?;
@@ -56,11 +52,7 @@ pub(crate) fn add(
 /// changes no list.
 pub(super) fn derive(directory: &mut Directory, member: &MemberAddress, model: &str) -> anyhow::Result<()> {
     let variables = settings::of_member(directory, model)?;
-    let text = environment::of_joiner(
-        member,
-        &environment::self_contained(directory, model)?,
-        &variables,
-    )?;
+    let text = environment::of_joiner(member, &environment::self_contained(directory, model)?, &variables)?;
     create_files(directory, member, text, model)
 }
 
@@ -110,9 +102,7 @@ pub(crate) fn relocate(directory: &mut Directory, members: &[MemberAddress]) -> 
 /// Returns the subdirectories with the files of the former members `name`, the one that was removed last at
 /// the end.
 pub(crate) fn removed(directory: &Directory, name: &str) -> Vec<String> {
-    removed_paths(name)
-        .take_while(|path| directory.has(&path_of(path)))
-        .collect()
+    removed_paths(name).take_while(|path| directory.has(&path_of(path))).collect()
 }
 
 /// Returns the subdirectories of all members that were removed.
@@ -120,10 +110,7 @@ pub(crate) fn all_removed(directory: &Directory) -> anyhow::Result<Vec<String>> 
     if directory.is_missing(".removed") {
         return Ok(Vec::new());
     }
-    let paths = directory
-        .names(".removed")?
-        .into_iter()
-        .map(|name| format!(".removed/{name}"));
+    let paths = directory.names(".removed")?.into_iter().map(|name| format!(".removed/{name}"));
     Ok(paths.filter(|path| directory.has(&path_of(path))).collect())
 }
 
@@ -196,9 +183,7 @@ fn files_of_other_address(
             continue;
         };
         let chain = Certificate::read_any(directory, &format!("{model}/{certificate}"))?;
-        let fits = chain
-            .first()
-            .is_some_and(|leaf| leaf.is_valid_for(&member.address.to_string()));
+        let fits = chain.first().is_some_and(|leaf| leaf.is_valid_for(&member.address.to_string()));
         let is_issued_here = directory.is_planned(&format!("{}/{certificate}", member.name));
         if fits && !is_issued_here {
             private_files.retain(|file| ![&certificate, &key].contains(&file));
@@ -212,9 +197,8 @@ fn files_of_other_address(
 /// Returns the names and the peer URLs that the member `name` lists.
 fn initial_cluster_entries(directory: &Directory, name: &str) -> anyhow::Result<Vec<(String, String)>> {
     let variables = settings::of_member(directory, name)?;
-    let mut entries: Vec<_> = environment::listed_peers(&variables)
-        .map(|(name, url)| (name.to_owned(), url.to_owned()))
-        .collect();
+    let mut entries: Vec<_> =
+        environment::listed_peers(&variables).map(|(name, url)| (name.to_owned(), url.to_owned())).collect();
     // A single member needs no list.
     if entries.is_empty() {
         let urls = environment::urls(&variables, PEER_URLS);
@@ -224,10 +208,7 @@ fn initial_cluster_entries(directory: &Directory, name: &str) -> anyhow::Result<
 }
 
 fn write_initial_cluster(directory: &mut Directory, entries: &[(String, String)]) -> anyhow::Result<()> {
-    let entries: Vec<_> = entries
-        .iter()
-        .map(|(name, url)| format!("{name}={url}"))
-        .collect();
+    let entries: Vec<_> = entries.iter().map(|(name, url)| format!("{name}={url}")).collect();
     for member in directory.members()? {
         environment::set(directory, &member, INITIAL_CLUSTER, &entries.join(","))?;
     }
@@ -243,19 +224,12 @@ fn enter(
 ) -> anyhow::Result<Vec<(String, String)>> {
     let name = &member.name;
     let variables = settings::of_member(directory, name)?;
-    let peer_url = environment::urls(&variables, PEER_URLS)
-        .first()
-        .map_or_else(|| member.peer_url(), Url::to_string);
+    let peer_url =
+        environment::urls(&variables, PEER_URLS).first().map_or_else(|| member.peer_url(), Url::to_string);
     entries.retain(|(listed, _)| listed != name);
     entries.push((name.clone(), peer_url.clone()));
     write_initial_cluster(directory, &entries)?;
-    trust_log::record(
-        directory,
-        Change::Member {
-            name,
-            peer_url: Some(&peer_url),
-        },
-    )?;
+    trust_log::record(directory, Change::Member { name, peer_url: Some(&peer_url) })?;
 
     let mut lists = ClusterEnv::read(directory)?;
     // ssh takes an IPv6 address without its brackets.
@@ -274,9 +248,8 @@ fn enter(
 pub(super) fn endpoint(variables: &Variables) -> Option<String> {
     let urls = environment::urls(variables, CLIENT_URLS);
     let host = environment::peer_host(variables);
-    let best_url = urls
-        .iter()
-        .min_by_key(|url| (environment::is_loopback(url), Some(url.host()) != host.as_deref()));
+    let best_url =
+        urls.iter().min_by_key(|url| (environment::is_loopback(url), Some(url.host()) != host.as_deref()));
     best_url.map(Url::to_string)
 }
 
@@ -286,9 +259,7 @@ fn take_out_of_cluster_env(directory: &mut Directory, name: &str) -> anyhow::Res
     let listed_urls = environment::listed_peers(&variables)
         .filter(|(listed, _)| *listed == name)
         .filter_map(|(_, url)| Url::parse(url).ok());
-    let own_urls: Vec<_> = listed_urls
-        .chain(environment::urls(&variables, PEER_URLS))
-        .collect();
+    let own_urls: Vec<_> = listed_urls.chain(environment::urls(&variables, PEER_URLS)).collect();
     let own_endpoint = endpoint(&variables);
     let defaults_to_tls = true;
     let has_own_host = |url: Url| own_urls.iter().any(|own| own.host() == url.host());
@@ -322,7 +293,5 @@ pub(crate) fn with_addresses(directory: &Directory) -> anyhow::Result<Vec<Member
 
 /// Checks that `member` can be in one cluster with the directory's members.
 fn check_compatible_with_others(directory: &Directory, member: &MemberAddress) -> anyhow::Result<()> {
-    with_addresses(directory)?
-        .iter()
-        .try_for_each(|other| member.check_compatible_with(other))
+    with_addresses(directory)?.iter().try_for_each(|other| member.check_compatible_with(other))
 }

@@ -69,9 +69,7 @@ impl fmt::Display for Address {
 fn is_host_name(text: &str) -> bool {
     let is_label = |label: &str| {
         (1..=LABEL_BYTES_MAX).contains(&label.len())
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
@@ -98,9 +96,7 @@ impl MemberAddress {
         // The member's directory stands beside the scripts and the keys.
         let is_reserved = |name: &str| {
             ["push", "start"].contains(&name)
-                || [".crt", ".key", ".keys", ".env"]
-                    .iter()
-                    .any(|end| name.ends_with(end))
+                || [".crt", ".key", ".keys", ".env"].iter().any(|end| name.ends_with(end))
         };
         check_name(name, is_reserved)?;
         Ok(Self {
@@ -115,11 +111,9 @@ impl MemberAddress {
             _ if self.name.eq_ignore_ascii_case(&other.name) => {
                 Err(anyhow!("two members have the name {}", self.name))
             }
-            (own, others) if own == others => Err(anyhow!(
-                "{} and {} both have the address {own}",
-                other.name,
-                self.name
-            )),
+            (own, others) if own == others => {
+                Err(anyhow!("{} and {} both have the address {own}", other.name, self.name))
+            }
             // Each would dial the other from an address that its certificate does not name.
             (Address::Ip(own), Address::Ip(others)) if own.is_ipv4() != others.is_ipv4() => Err(anyhow!(
                 "{} and {} mix IPv4 and IPv6; give all members addresses of one kind, or host names",
@@ -136,9 +130,7 @@ impl MemberAddress {
 
     /// Whether one of `peer_urls` has this member's address.
     pub(crate) fn is_at(&self, peer_urls: &[String]) -> bool {
-        let mut hosts = peer_urls
-            .iter()
-            .filter_map(|url| Address::parse(Url::parse(url).ok()?.host()).ok());
+        let mut hosts = peer_urls.iter().filter_map(|url| Address::parse(Url::parse(url).ok()?.host()).ok());
         hosts.any(|host| host == self.address)
     }
 
@@ -165,9 +157,7 @@ pub(crate) fn check_login(name: &str) -> anyhow::Result<()> {
 fn check_name(name: &str, is_reserved: impl Fn(&str) -> bool) -> anyhow::Result<()> {
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
     if !is_valid {
         bail!(
             "invalid name {name:?}: expected up to {NAME_BYTES_MAX} letters, digits and the characters - _ . \
@@ -175,9 +165,7 @@ fn check_name(name: &str, is_reserved: impl Fn(&str) -> bool) -> anyhow::Result<
         );
     }
     match is_reserved(&name.to_ascii_lowercase()) {
-        true => Err(anyhow!(
-            "invalid name {name:?}: it is reserved for a file in the cluster directory"
-        )),
+        true => Err(anyhow!("invalid name {name:?}: it is reserved for a file in the cluster directory")),
         false => Ok(()),
     }
 }
@@ -203,32 +191,17 @@ mod tests {
     #[test]
     fn nothing_that_a_path_or_a_shell_would_interpret_is_accepted() {
         let long = "a".repeat(65);
-        let hostile = [
-            "", ".", "..", "../a", "a/b", "-a", "a b", "a,b", "a\nb", "$(a)", "a;b", "a'", "*", "é", &long,
-        ];
+        let hostile =
+            ["", ".", "..", "../a", "a/b", "-a", "a b", "a,b", "a\nb", "$(a)", "a;b", "a'", "*", "é", &long];
         for text in hostile {
-            assert!(
-                MemberAddress::parse(&format!("{text}=10.0.0.1")).is_err(),
-                "{text}"
-            );
+            assert!(MemberAddress::parse(&format!("{text}=10.0.0.1")).is_err(), "{text}");
             assert!(MemberAddress::parse(&format!("m1={text}")).is_err(), "{text}");
             assert!(check_client(text).is_err(), "{text}");
         }
-        for address in [
-            "10.0.0.256",
-            "10.0.1",
-            "a:2380",
-            "https://a",
-            "0.0.0.0",
-            "::",
-            "fe80::1",
-            "fd00::1%eth0",
-            "[a]",
-        ] {
-            assert!(
-                MemberAddress::parse(&format!("m1={address}")).is_err(),
-                "{address}"
-            );
+        for address in
+            ["10.0.0.256", "10.0.1", "a:2380", "https://a", "0.0.0.0", "::", "fe80::1", "fd00::1%eth0", "[a]"]
+        {
+            assert!(MemberAddress::parse(&format!("m1={address}")).is_err(), "{address}");
         }
         for name in ["push", "Start", "archive.key", "cluster.env"] {
             assert!(MemberAddress::parse(&format!("{name}=a")).is_err(), "{name}");

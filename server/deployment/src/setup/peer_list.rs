@@ -34,10 +34,7 @@ pub(crate) fn is_in_use(variables: &env_file::Variables, installed: &[u8]) -> bo
 
 /// Whether the list among a member's `files` has `serial`.
 pub(crate) fn has(files: &Files, serial: &[u8]) -> bool {
-    files
-        .get(FILE)
-        .and_then(|der| parse(der))
-        .is_some_and(|list| list.has_serial(serial))
+    files.get(FILE).and_then(|der| parse(der)).is_some_and(|list| list.has_serial(serial))
 }
 
 /// Whether a machine with the file `installed` should get `wanted`.
@@ -70,17 +67,12 @@ pub(crate) fn plan(
             copies.push((member, copy));
         }
     }
-    let files = installed
-        .iter()
-        .chain(copies.iter().filter_map(|(_, copy)| copy.as_ref()));
+    let files = installed.iter().chain(copies.iter().filter_map(|(_, copy)| copy.as_ref()));
     let lists: Vec<_> = files.filter_map(|der| Some((parse(der)?, der))).collect();
     let mut union = Revoked::default();
     lists.iter().for_each(|(list, _)| union.merge(list));
     union.add(serials.iter().cloned());
-    let der = match (
-        lists.iter().find(|(list, _)| list.covers(&union)),
-        signer(directory),
-    ) {
+    let der = match (lists.iter().find(|(list, _)| list.covers(&union)), signer(directory)) {
         (Some((_, der)), _) => (*der).clone(),
         (None, Some(authority)) => union.signed_by(&authority)?,
         (None, None) => return Ok(false),
@@ -104,9 +96,7 @@ pub(crate) fn plan(
 fn can_use(directory: &Directory, member: &str) -> anyhow::Result<bool> {
     let variables = settings::of_member(directory, member)?;
     let (variable, value) = SETTING;
-    Ok(
-        variables.get("ETCD_PEER_TRUSTED_CA_FILE") == Some(&format!("{CONFIG_DIRECTORY}/{PEER_CA}.crt"))
-            && variables.get(variable).is_none_or(|own| own == value)
-            && env_file::value(&directory.read_text(&environment::path_of(member))?, CONFIG_FILE).is_none(),
-    )
+    Ok(variables.get("ETCD_PEER_TRUSTED_CA_FILE") == Some(&format!("{CONFIG_DIRECTORY}/{PEER_CA}.crt"))
+        && variables.get(variable).is_none_or(|own| own == value)
+        && env_file::value(&directory.read_text(&environment::path_of(member))?, CONFIG_FILE).is_none())
 }

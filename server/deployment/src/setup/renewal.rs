@@ -27,9 +27,7 @@ pub(super) fn renew(
     let Some((member, file)) = path.split_once('/') else {
         return Ok(());
     };
-    let expiry = Certificate::read_all(directory, path)?[0]
-        .expiry()
-        .unix_timestamp();
+    let expiry = Certificate::read_all(directory, path)?[0].expiry().unix_timestamp();
     trust_log::record_for(directory, member, Change::Renewed { file, expiry })?;
     record_names(directory, member, further)
 }
@@ -48,13 +46,7 @@ pub(super) fn catch_up_with_names(
 
 fn record_names(directory: &mut Directory, member: &str, names: &[Address]) -> anyhow::Result<()> {
     names.iter().try_for_each(|name| {
-        trust_log::record_for(
-            directory,
-            member,
-            Change::Named {
-                name: &name.to_string(),
-            },
-        )
+        trust_log::record_for(directory, member, Change::Named { name: &name.to_string() })
     })
 }
 
@@ -65,9 +57,8 @@ fn renew_unlogged(
     further: &[Address],
 ) -> anyhow::Result<()> {
     let old = &Certificate::read_all(directory, path)?[0];
-    let pem = authority
-        .renew(old, further)
-        .with_context(|| format!("cannot renew {}", directory.show(path)))?;
+    let pem =
+        authority.renew(old, further).with_context(|| format!("cannot renew {}", directory.show(path)))?;
     directory.replace(path, pem);
     Ok(())
 }
@@ -78,10 +69,9 @@ pub(crate) fn renew_workstation(directory: &mut Directory) -> anyhow::Result<Opt
     let Some(file) = ClusterEnv::read(directory)?.own_certificate_file(directory) else {
         return Ok(None);
     };
-    let ([old], Ok(authority)) = (
-        &Certificate::read_any(directory, &file)?[..],
-        Authority::read(directory, CLIENT_CA),
-    ) else {
+    let ([old], Ok(authority)) =
+        (&Certificate::read_any(directory, &file)?[..], Authority::read(directory, CLIENT_CA))
+    else {
         return Ok(None);
     };
     if !old.has_expired() || !authority.has_issued(old) || Revoked::read(directory)?.contains(old) {
@@ -99,10 +89,9 @@ pub(crate) fn renew_workstation(directory: &mut Directory) -> anyhow::Result<Opt
 pub(crate) fn complete_member(directory: &mut Directory, name: &str) -> anyhow::Result<Vec<String>> {
     let variables = settings::of_member(directory, name)?;
     let mut changed_paths = Vec::new();
-    for (ca, kind, variable) in [
-        (PEER_CA, "peer", "ETCD_PEER_CERT_FILE"),
-        (CLIENT_CA, "server", "ETCD_CERT_FILE"),
-    ] {
+    for (ca, kind, variable) in
+        [(PEER_CA, "peer", "ETCD_PEER_CERT_FILE"), (CLIENT_CA, "server", "ETCD_CERT_FILE")]
+    {
         let is_in_use = variables.get(variable) == Some(&format!("{CONFIG_DIRECTORY}/{kind}.crt"));
         let (true, Ok(authority)) = (is_in_use, Authority::read(directory, ca)) else {
             continue;
@@ -115,10 +104,7 @@ pub(crate) fn complete_member(directory: &mut Directory, name: &str) -> anyhow::
             }
             [] if !directory.has(&path) && !directory.has(&format!("{name}/{kind}.key")) => {
                 let host = environment::peer_host(&variables).context("a member has no peer URL")?;
-                let member = MemberAddress {
-                    name: name.to_owned(),
-                    address: Address::parse(&host)?,
-                };
+                let member = MemberAddress { name: name.to_owned(), address: Address::parse(&host)? };
                 if kind == "peer" {
                     authority.issue_peer(directory, &member)?;
                 } else {

@@ -56,10 +56,7 @@ impl Revoked {
             times: entries
                 .map(|entry| (entry.serial().to_bytes_be(), entry.revocation_date.to_datetime()))
                 .collect(),
-            number: list
-                .crl_number()
-                .and_then(|number| number.try_into().ok())
-                .unwrap_or(0),
+            number: list.crl_number().and_then(|number| number.try_into().ok()).unwrap_or(0),
             issuer: list.issuer().as_raw().to_vec(),
         })
     }
@@ -85,8 +82,7 @@ impl Revoked {
     /// Whether the common name of the list's CA begins with `prefix`.
     pub(super) fn has_issuer_named(&self, prefix: &str) -> bool {
         X509Name::from_der(&self.issuer).is_ok_and(|(_, name)| {
-            name.iter_common_name()
-                .any(|name| name.as_str().is_ok_and(|name| name.starts_with(prefix)))
+            name.iter_common_name().any(|name| name.as_str().is_ok_and(|name| name.starts_with(prefix)))
         })
     }
 
@@ -159,10 +155,7 @@ pub(crate) fn issue_time(head: &[u8]) -> Option<OffsetDateTime> {
 
 /// Returns the path of the directory's list, and those of the members' copies.
 fn paths(directory: &Directory) -> anyhow::Result<Vec<String>> {
-    let copies = directory
-        .members()?
-        .into_iter()
-        .map(|member| format!("{member}/{FILE}"));
+    let copies = directory.members()?.into_iter().map(|member| format!("{member}/{FILE}"));
     Ok([FILE.to_owned()].into_iter().chain(copies).collect())
 }
 
@@ -187,9 +180,7 @@ pub(super) fn signer(directory: &Directory) -> Option<Authority> {
 /// Plans to put each revocation that the logs record back on the list and on the members' copies, for example
 /// after a git merge. Returns whether a file changes. Without a [`signer`], it plans nothing.
 pub(super) fn restore_logged(directory: &mut Directory) -> anyhow::Result<bool> {
-    let serials: Vec<_> = contradictions::logged_revocations(directory)?
-        .into_keys()
-        .collect();
+    let serials: Vec<_> = contradictions::logged_revocations(directory)?.into_keys().collect();
     let mut copies = Vec::new();
     for path in paths(directory)? {
         let contents = directory.read_if_present(&path)?;
@@ -242,12 +233,7 @@ pub(super) fn revoke(directory: &mut Directory, name: &str) -> anyhow::Result<Re
 
     restore_logged(directory)?;
     if add_to_list(directory, &authority, &common_name, &serials)? {
-        trust_log::record(
-            directory,
-            Change::Revocation {
-                client: &bounded(&common_name),
-            },
-        )?;
+        trust_log::record(directory, Change::Revocation { client: &bounded(&common_name) })?;
     }
     plan_crl_setting(directory)?;
     set_aside(directory, name, &matching_clients)?;
@@ -278,11 +264,7 @@ pub(super) fn revoke_older(directory: &mut Directory, name: &str) -> anyhow::Res
     plan_crl_setting(directory)?;
     let incomplete_until = issuance_record.incomplete_until();
     issuance_record.write(directory, &authority)?;
-    Ok(Revocation {
-        count: serials.len(),
-        successor: None,
-        incomplete_until,
-    })
+    Ok(Revocation { count: serials.len(), successor: None, incomplete_until })
 }
 
 /// Plans to put `serials` of the client `common_name` on the list, and into the members' logs. Returns
@@ -299,10 +281,7 @@ pub(super) fn add_to_list(
     for serial in serials {
         trust_log::record(
             directory,
-            Change::Revoked {
-                serial: &hex(serial),
-                client: &bounded(common_name),
-            },
+            Change::Revoked { serial: &hex(serial), client: &bounded(common_name) },
         )?;
     }
     let has_grown = revocation_list.count() > previous_count;
@@ -329,10 +308,7 @@ fn find_workstation_client<'a>(
         return Ok(Some(client));
     }
     let chain = Certificate::read_any(directory, &certificate_file)?;
-    match chain
-        .iter()
-        .any(|certificate| serials.contains(&certificate.serial()))
-    {
+    match chain.iter().any(|certificate| serials.contains(&certificate.serial())) {
         true => Err(anyhow!(
             "the 'kelson cluster' commands use {certificate_file}, which would be revoked. First set \
              ETCDCTL_CERT and ETCDCTL_KEY in {} to files in that directory",

@@ -4,10 +4,7 @@ use super::directory::Directory;
 use kelson_commands::common::output::say;
 
 /// The name and the text of each script.
-const SCRIPTS: [(&str, &str); 2] = [
-    ("push", include_str!("push.sh")),
-    ("start", include_str!("start.sh")),
-];
+const SCRIPTS: [(&str, &str); 2] = [("push", include_str!("push.sh")), ("start", include_str!("start.sh"))];
 
 /// Plans the scripts of a new directory.
 pub(super) fn create(directory: &mut Directory) {
@@ -20,10 +17,7 @@ pub(super) fn create(directory: &mut Directory) {
 pub(crate) fn warn_of_unchecked(directory: &Directory) {
     for (name, _) in SCRIPTS {
         // A script that is missing or unreadable cannot run.
-        if directory
-            .read_text(name)
-            .is_ok_and(|text| !text.contains("kelson cluster"))
-        {
+        if directory.read_text(name).is_ok_and(|text| !text.contains("kelson cluster")) {
             say(&format!(
                 "warning: {} is your own script or an outdated one, and does not run the checks of 'kelson cluster apply'\n",
                 directory.show(name)

@@ -38,10 +38,7 @@ impl ServerNames {
 
     /// Returns the names that are meant for `member`.
     pub(crate) fn for_member(&self, member: &str) -> Vec<Address> {
-        let entries = self
-            .0
-            .iter()
-            .filter(|(only, _)| only.as_ref().is_none_or(|only| only == member));
+        let entries = self.0.iter().filter(|(only, _)| only.as_ref().is_none_or(|only| only == member));
         entries.rev().map(|(_, name)| name.clone()).collect()
     }
 }
@@ -50,26 +47,16 @@ impl ServerNames {
 pub(super) fn shared_by(directory: &Directory, members: &[String]) -> anyhow::Result<Vec<Address>> {
     let mut shared_names: Option<Vec<Address>> = None;
     for member in members {
-        let peer_urls = settings::of_member(directory, member)?
-            .remove(PEER_URLS)
-            .unwrap_or_default();
+        let peer_urls = settings::of_member(directory, member)?.remove(PEER_URLS).unwrap_or_default();
         // A directory for a CA of the user's own may lack the file.
         let chain = Certificate::read_any(directory, &format!("{member}/server.crt"))?;
         let Some(names) = chain.first().map(Certificate::names) else {
             continue;
         };
         // The first name is the common name, which is not an address.
-        let mut names: Vec<_> = names
-            .iter()
-            .skip(1)
-            .filter_map(|name| Address::parse(name).ok())
-            .collect();
+        let mut names: Vec<_> = names.iter().skip(1).filter_map(|name| Address::parse(name).ok()).collect();
         names.retain(|name| !peer_urls.contains(&format!("//{name}:")));
-        names.retain(|name| {
-            shared_names
-                .as_ref()
-                .is_none_or(|shared_names| shared_names.contains(name))
-        });
+        names.retain(|name| shared_names.as_ref().is_none_or(|shared_names| shared_names.contains(name)));
         shared_names = Some(names);
     }
     Ok(shared_names.unwrap_or_default())

@@ -56,11 +56,7 @@ impl Unit {
     /// Returns the unit that stands for a manifest with these `flags` and `variables`.
     pub(crate) fn of_static_pod(flags: Vec<String>, mut variables: Variables) -> Self {
         variables.insert(STATIC_POD.to_owned(), "true".to_owned());
-        Self {
-            arguments: flags,
-            variables,
-            config_file: None,
-        }
+        Self { arguments: flags, variables, config_file: None }
     }
 
     pub(crate) fn is_static_pod(&self) -> bool {
@@ -78,9 +74,7 @@ impl Unit {
         let names = variables.iter().filter(|(_, value)| !value.is_empty());
         names
             .filter_map(|(name, _)| flag_of(name))
-            .fold(self.arguments.clone(), |flags, name| {
-                split_off_flag(&flags, &name).1
-            })
+            .fold(self.arguments.clone(), |flags, name| split_off_flag(&flags, &name).1)
     }
 
     /// Returns what the directory of `member` records of its machine's unit.
@@ -115,12 +109,7 @@ impl Sources<'_> {
     pub(crate) fn load(&self) -> anyhow::Result<(Config, Vec<Note>)> {
         let parser_input = self.parser_input()?;
         let no_default_host = || None;
-        Config::load(
-            &parser_input.arguments,
-            &parser_input.environment,
-            no_default_host,
-        )
-        .map_err(describe)
+        Config::load(&parser_input.arguments, &parser_input.environment, no_default_host).map_err(describe)
     }
 
     /// Returns the settings of all sources as variables, together with the variables that are no settings. If
@@ -141,9 +130,7 @@ impl Sources<'_> {
     /// Returns the path of the configuration file on the machine, if the settings name one.
     pub(crate) fn config_path(&self) -> Option<String> {
         let (from_flag, _) = split_off_flag(&self.arguments(), "config-file");
-        from_flag
-            .or_else(|| self.environment().remove(CONFIG_FILE))
-            .filter(|path| !path.is_empty())
+        from_flag.or_else(|| self.environment().remove(CONFIG_FILE)).filter(|path| !path.is_empty())
     }
 
     /// Returns the paths, relative to [`CONFIG_DIRECTORY`], that the settings name below it.
@@ -151,9 +138,7 @@ impl Sources<'_> {
         let values = self.flattened().into_values().chain(self.config_path());
         let paths_in = |value: String| {
             let words = value.split([',', '=', ' ', '"', '\'']);
-            words
-                .filter_map(|word| delivered_path(Path::new(word)))
-                .collect::<Vec<_>>()
+            words.filter_map(|word| delivered_path(Path::new(word))).collect::<Vec<_>>()
         };
         values.flat_map(paths_in).collect()
     }
@@ -172,10 +157,7 @@ impl Sources<'_> {
         }
         let environment = self.environment();
         let expand = |word: &String| match word.strip_prefix('$').filter(|name| env_file::is_name(name)) {
-            Some(name) => environment
-                .get(name)
-                .and_then(|value| shlex::split(value))
-                .unwrap_or_default(),
+            Some(name) => environment.get(name).and_then(|value| shlex::split(value)).unwrap_or_default(),
             None => {
                 let replace = |word: String, (name, value): (&String, &String)| {
                     word.replace(&format!("${{{name}}}"), value)
@@ -190,9 +172,7 @@ impl Sources<'_> {
         let path = self.config_path()?;
         let delivered = delivered_path(Path::new(&path)).and_then(|file| self.files.get(&file));
         let installed = self.unit.config_file.as_ref().filter(|(known, _)| *known == path);
-        delivered
-            .or(installed.map(|(_, contents)| contents))
-            .map(Vec::as_slice)
+        delivered.or(installed.map(|(_, contents)| contents)).map(Vec::as_slice)
     }
 
     fn parser_input(&self) -> anyhow::Result<ParserInput> {
@@ -200,24 +180,16 @@ impl Sources<'_> {
             let copy = NamedTempFile::new()?;
             std::fs::write(&copy, contents).map(|()| copy)
         });
-        let copy = copy
-            .transpose()
-            .with_context(|| format!("cannot check {CONFIG_FILE}"))?;
+        let copy = copy.transpose().with_context(|| format!("cannot check {CONFIG_FILE}"))?;
         let mut environment = self.environment();
         environment.remove(CONFIG_FILE);
-        environment.extend(
-            copy.iter()
-                .map(|copy| (CONFIG_FILE.to_owned(), copy.path().display().to_string())),
-        );
+        environment
+            .extend(copy.iter().map(|copy| (CONFIG_FILE.to_owned(), copy.path().display().to_string())));
         environment
             .entry("KELSON_DEFAULT_DATA_DIR".to_owned())
             .or_insert_with(|| DEFAULT_DATA_DIR.to_owned());
         let (_, arguments) = split_off_flag(&self.arguments(), "config-file");
-        Ok(ParserInput {
-            arguments,
-            environment: environment.into_iter().collect(),
-            _config_file: copy,
-        })
+        Ok(ParserInput { arguments, environment: environment.into_iter().collect(), _config_file: copy })
     }
 }
 
@@ -261,16 +233,12 @@ pub(crate) fn delivered_path(path: &Path) -> Option<String> {
     let rest = path.strip_prefix(CONFIG_DIRECTORY).ok()?;
     // A path with `..` could lead out of the member's directory on the workstation.
     let is_below = rest.components().all(|part| matches!(part, Component::Normal(_)));
-    rest.to_str()
-        .filter(|rest| is_below && !rest.is_empty())
-        .map(str::to_owned)
+    rest.to_str().filter(|rest| is_below && !rest.is_empty()).map(str::to_owned)
 }
 
 /// Returns the variables of the `kelson.env` among `files`, despite any mistakes in it.
 pub(crate) fn variables_in(files: &Files) -> Variables {
-    let text = files
-        .get(MEMBER_SETTINGS)
-        .map(|contents| String::from_utf8_lossy(contents));
+    let text = files.get(MEMBER_SETTINGS).map(|contents| String::from_utf8_lossy(contents));
     env_file::parse_leniently(&text.unwrap_or_default())
 }
 
@@ -283,11 +251,8 @@ pub(crate) fn read_files(directory: &Directory, member: &str) -> anyhow::Result<
 /// Returns the [flattened](Sources::flattened) settings in the subdirectory `member`.
 pub(crate) fn of_member(directory: &Directory, member: &str) -> anyhow::Result<Variables> {
     let files = read_files(directory, member)?;
-    let sources = Sources {
-        variables: &variables_in(&files),
-        files: &files,
-        unit: &Unit::read(directory, member)?,
-    };
+    let sources =
+        Sources { variables: &variables_in(&files), files: &files, unit: &Unit::read(directory, member)? };
     Ok(sources.flattened())
 }
 
@@ -303,16 +268,9 @@ mod tests {
         let unit = Unit {
             arguments: ["$FLAGS", "--name=${HOST}-1"].map(str::to_owned).into(),
             variables: [("HOST".to_owned(), "db".to_owned())].into(),
-            config_file: Some((
-                "/etc/etcd.yaml".to_owned(),
-                b"name: other\ndata-dir: /srv/data\n".into(),
-            )),
+            config_file: Some(("/etc/etcd.yaml".to_owned(), b"name: other\ndata-dir: /srv/data\n".into())),
         };
-        let sources = Sources {
-            variables: &variables,
-            files: &Files::new(),
-            unit: &unit,
-        };
+        let sources = Sources { variables: &variables, files: &Files::new(), unit: &unit };
         let flattened = sources.flattened();
         let values = ["ETCD_NAME", "ETCD_DATA_DIR", "ETCD_LOG_LEVEL", "AWS_REGION"]
             .map(|name| flattened[name].as_str());

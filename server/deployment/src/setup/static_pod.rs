@@ -24,10 +24,7 @@ pub(crate) fn directory(manifest: &Unit) -> Option<PathBuf> {
 
 /// Returns `value` with `directory` in place of `/etc/kelson`, which the pod does not have.
 pub(crate) fn relocated(value: &str, directory: &Path) -> String {
-    value.replace(
-        &format!("{CONFIG_DIRECTORY}/"),
-        &format!("{}/", directory.display()),
-    )
+    value.replace(&format!("{CONFIG_DIRECTORY}/"), &format!("{}/", directory.display()))
 }
 
 /// Whether `variable` says which member this is, where its data is, or how it is reached.
@@ -42,9 +39,7 @@ pub(crate) fn locates_member(variable: &str) -> bool {
 
 /// Returns those of the file's `variables` that kubeadm owns, and that contradict the `manifest`.
 pub(crate) fn conflicts<'a>(variables: &'a Variables, manifest: &Unit) -> Vec<&'a str> {
-    differing(variables, manifest)
-        .filter(|name| locates_member(name))
-        .collect()
+    differing(variables, manifest).filter(|name| locates_member(name)).collect()
 }
 
 /// Returns those of the file's `variables` that replace another value of the `manifest`. The settings for a
@@ -108,11 +103,7 @@ mod tests {
         assert_eq!(overrides(&variables, &manifest), ["ETCD_SNAPSHOT_COUNT"]);
         assert_eq!(
             Vec::from_iter(effective(&variables, &manifest).into_keys()),
-            [
-                "ETCD_ENCRYPTION_KEY_FILE",
-                "ETCD_INITIAL_CLUSTER",
-                "ETCD_SNAPSHOT_COUNT"
-            ]
+            ["ETCD_ENCRYPTION_KEY_FILE", "ETCD_INITIAL_CLUSTER", "ETCD_SNAPSHOT_COUNT"]
         );
     }
 
@@ -120,9 +111,6 @@ mod tests {
     fn another_pod_with_the_same_certificates_gets_nothing_from_the_file() {
         let variables = parse("ETCD_DATA_DIR=/var/lib/etcd\nETCD_FORCE_NEW_CLUSTER=true\n").unwrap();
         assert!(effective(&variables, &manifest("--data-dir=/var/lib/events")).is_empty());
-        assert_eq!(
-            effective(&variables, &manifest("--data-dir=/var/lib/etcd")).len(),
-            1
-        );
+        assert_eq!(effective(&variables, &manifest("--data-dir=/var/lib/etcd")).len(), 1);
     }
 }

@@ -37,10 +37,7 @@ pub(crate) enum Change<'a> {
     /// The member's server certificate has got a further name.
     Named { name: &'a str },
     /// A member was added or moved to `peer_url`, or was removed.
-    Member {
-        name: &'a str,
-        peer_url: Option<&'a str>,
-    },
+    Member { name: &'a str, peer_url: Option<&'a str> },
     /// `pull` could not read the member's machine, and has derived its files from another member's.
     Derived,
     /// A line of a later release.
@@ -51,16 +48,11 @@ impl<'a> Change<'a> {
     /// Reads one line.
     pub(crate) fn parse(line: &'a str) -> Self {
         let without_id = line.rsplit_once(ID_SEPARATOR).map_or(line, |(text, _)| text);
-        if let Some((serial, client)) = line
-            .strip_prefix("revoked ")
-            .and_then(|rest| rest.split_once(" of "))
+        if let Some((serial, client)) = line.strip_prefix("revoked ").and_then(|rest| rest.split_once(" of "))
         {
             return Self::Revoked { serial, client };
         }
-        if let Some((ca, stage)) = line
-            .strip_prefix("rotation to ")
-            .and_then(|rest| rest.rsplit_once(": "))
-        {
+        if let Some((ca, stage)) = line.strip_prefix("rotation to ").and_then(|rest| rest.rsplit_once(": ")) {
             return Self::Rotation { ca, stage };
         }
         if let Some(client) = without_id.strip_prefix("revocation of ") {
@@ -69,14 +61,11 @@ impl<'a> Change<'a> {
         match without_id.split(' ').collect::<Vec<_>>()[..] {
             ["set", variable] => Self::Set { variable },
             ["replaced", file] => Self::Replaced { file },
-            ["renewed", file, "until", expiry] => expiry
-                .parse()
-                .map_or(Self::Unknown(line), |expiry| Self::Renewed { file, expiry }),
+            ["renewed", file, "until", expiry] => {
+                expiry.parse().map_or(Self::Unknown(line), |expiry| Self::Renewed { file, expiry })
+            }
             ["named", name] => Self::Named { name },
-            ["member", name, "at", peer_url] => Self::Member {
-                name,
-                peer_url: Some(peer_url),
-            },
+            ["member", name, "at", peer_url] => Self::Member { name, peer_url: Some(peer_url) },
             ["member", name, "removed"] => Self::Member { name, peer_url: None },
             ["derived"] => Self::Derived,
             _ => Self::Unknown(line),
@@ -124,10 +113,7 @@ impl fmt::Display for Change<'_> {
             Self::Replaced { file } => write!(formatter, "replaced {file}"),
             Self::Renewed { file, expiry } => write!(formatter, "renewed {file} until {expiry}"),
             Self::Named { name } => write!(formatter, "named {name}"),
-            Self::Member {
-                name,
-                peer_url: Some(url),
-            } => write!(formatter, "member {name} at {url}"),
+            Self::Member { name, peer_url: Some(url) } => write!(formatter, "member {name} at {url}"),
             Self::Member { name, peer_url: None } => write!(formatter, "member {name} removed"),
             Self::Derived => formatter.write_str("derived"),
             Self::Unknown(line) => formatter.write_str(line),
@@ -143,12 +129,7 @@ impl Log {
     /// Reads the contents of a file.
     pub(crate) fn parse(contents: &[u8]) -> Self {
         let text = String::from_utf8_lossy(contents);
-        Self(
-            text.lines()
-                .filter(|line| !line.is_empty())
-                .map(str::to_owned)
-                .collect(),
-        )
+        Self(text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect())
     }
 
     /// Returns the log in the directory of `member`; empty if it has none.
@@ -178,24 +159,12 @@ impl Log {
     /// Returns the lines that `other` lacks.
     pub(crate) fn without(&self, other: &Self) -> Self {
         let known: BTreeSet<_> = other.0.iter().collect();
-        Self(
-            self.0
-                .iter()
-                .filter(|line| !known.contains(line))
-                .cloned()
-                .collect(),
-        )
+        Self(self.0.iter().filter(|line| !known.contains(line)).cloned().collect())
     }
 
     /// Returns the lines whose changes are `wanted`.
     pub(crate) fn only(&self, wanted: impl Fn(Change<'_>) -> bool) -> Self {
-        Self(
-            self.0
-                .iter()
-                .filter(|line| wanted(Change::parse(line)))
-                .cloned()
-                .collect(),
-        )
+        Self(self.0.iter().filter(|line| wanted(Change::parse(line))).cloned().collect())
     }
 
     /// Appends the lines of `other` that this log lacks.
@@ -255,10 +224,7 @@ impl Log {
     /// Returns the last peer URL that the log has for the member `name`. The inner `None` is a removal.
     pub(crate) fn last_place_of(&self, name: &str) -> Option<Option<&str>> {
         self.changes().rev().find_map(|change| match change {
-            Change::Member {
-                name: logged,
-                peer_url,
-            } if logged == name => Some(peer_url),
+            Change::Member { name: logged, peer_url } if logged == name => Some(peer_url),
             _ => None,
         })
     }
@@ -299,32 +265,15 @@ mod tests {
     #[test]
     fn every_line_is_read_as_it_was_written() {
         for change in [
-            Change::Revoked {
-                serial: "0a",
-                client: "an app #1",
-            },
+            Change::Revoked { serial: "0a", client: "an app #1" },
             Change::Revocation { client: "an app #1" },
-            Change::Rotation {
-                ca: "kelson-client-ca-1",
-                stage: "bundles",
-            },
-            Change::Set {
-                variable: "ETCD_NAME",
-            },
+            Change::Rotation { ca: "kelson-client-ca-1", stage: "bundles" },
+            Change::Set { variable: "ETCD_NAME" },
             Change::Replaced { file: "google.json" },
-            Change::Renewed {
-                file: "peer.crt",
-                expiry: 7,
-            },
+            Change::Renewed { file: "peer.crt", expiry: 7 },
             Change::Named { name: "[fd00::1]" },
-            Change::Member {
-                name: "removed",
-                peer_url: Some("https://a:2380"),
-            },
-            Change::Member {
-                name: "at",
-                peer_url: None,
-            },
+            Change::Member { name: "removed", peer_url: Some("https://a:2380") },
+            Change::Member { name: "at", peer_url: None },
             Change::Derived,
             Change::Unknown("of a later release"),
         ] {

@@ -78,10 +78,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     shrink(&options)
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the command has no runtime between its calls"
-)]
+#[expect(clippy::disallowed_methods, reason = "the command has no runtime between its calls")]
 fn shrink(options: &Options) -> Result<(), CommandError> {
     options.release.check_restore()?;
     let started_at = Instant::now();
@@ -147,9 +144,7 @@ fn shrink(options: &Options) -> Result<(), CommandError> {
 fn empty_pods(release: &Release) -> anyhow::Result<Vec<Url>> {
     let urls = release.probe_urls();
     let pods = urls.iter().cloned().zip(pods::probe(urls)?);
-    Ok(pods
-        .filter_map(|(url, pod)| (pod == Pod::Empty).then_some(url))
-        .collect())
+    Ok(pods.filter_map(|(url, pod)| (pod == Pod::Empty).then_some(url)).collect())
 }
 
 /// Why an attempt has removed no member.
@@ -178,20 +173,16 @@ fn remove_one(access: &Access, peer_urls: &[Url]) -> Result<Option<pb::Member>, 
     let local_read = pb::MemberListRequest { linearizable: false };
     // Without a quorum, a member's local list can still show that a pod must not be stopped.
     let members =
-        list(quorum_read).map_err(
-            |cause| match list(local_read).into_iter().flatten().find(is_surplus) {
-                Some(member) => Failure::Refused(format!(
-                    "{:x} is still a member, and there is no quorum: {cause}",
-                    member.id
-                )),
-                None => Failure::Unlisted(cause),
-            },
-        )?;
+        list(quorum_read).map_err(|cause| match list(local_read).into_iter().flatten().find(is_surplus) {
+            Some(member) => Failure::Refused(format!(
+                "{:x} is still a member, and there is no quorum: {cause}",
+                member.id
+            )),
+            None => Failure::Unlisted(cause),
+        })?;
     let (surplus_members, staying_members): (Vec<_>, Vec<_>) = members.into_iter().partition(is_surplus);
     // A member has no name until it has started.
-    let leaves_no_voter = staying_members
-        .iter()
-        .all(|member| member.is_learner || member.name.is_empty());
+    let leaves_no_voter = staying_members.iter().all(|member| member.is_learner || member.name.is_empty());
     if !surplus_members.is_empty() && leaves_no_voter {
         return Err(Failure::Refused("no running voter would be left".to_owned()));
     }
@@ -201,11 +192,7 @@ fn remove_one(access: &Access, peer_urls: &[Url]) -> Result<Option<pb::Member>, 
         match client.call(removal) {
             Ok(_) => return Ok(Some(member)),
             Err(status) => {
-                outcome = Err(Failure::Refused(format!(
-                    "member {:x}: {}",
-                    member.id,
-                    cause(&status)
-                )))
+                outcome = Err(Failure::Refused(format!("member {:x}: {}", member.id, cause(&status))))
             }
         }
     }

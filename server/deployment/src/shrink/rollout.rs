@@ -21,21 +21,14 @@ const ROUNDS_TO_CONFIRM: u32 = 3;
 
 /// Waits until the pods at `urls`, which are in the order of their ordinals, can be replaced. Fails after
 /// `timeout`.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the command has no runtime between its calls"
-)]
+#[expect(clippy::disallowed_methods, reason = "the command has no runtime between its calls")]
 pub(super) fn wait_until_safe(urls: &[Url], timeout: Duration) -> Result<(), CommandError> {
     let started_at = Instant::now();
     let mut safe_rounds = 0;
     loop {
         let pods = probe(urls)?;
         let blocking_ordinals = missing_for_quorum(&pods);
-        safe_rounds = if blocking_ordinals.is_empty() {
-            safe_rounds + 1
-        } else {
-            0
-        };
+        safe_rounds = if blocking_ordinals.is_empty() { safe_rounds + 1 } else { 0 };
         let ready_count = pods.iter().filter(|pod| **pod == Pod::Ready).count();
         if ready_count == pods.len() || safe_rounds >= ROUNDS_TO_CONFIRM {
             return Ok(print(&format!(
@@ -44,10 +37,7 @@ pub(super) fn wait_until_safe(urls: &[Url], timeout: Duration) -> Result<(), Com
             ))?);
         }
         if !blocking_ordinals.is_empty() && started_at.elapsed() >= timeout {
-            let hosts: Vec<_> = blocking_ordinals
-                .iter()
-                .map(|ordinal| urls[*ordinal].host())
-                .collect();
+            let hosts: Vec<_> = blocking_ordinals.iter().map(|ordinal| urls[*ordinal].host()).collect();
             return Err(anyhow!(
                 "the rolling update would stop a member that the quorum needs, because these pods are not ready: {}. \
                  Repair them first. If this change is the repair, set the StatefulSet's updateStrategy to OnDelete, \
@@ -66,9 +56,8 @@ pub(super) fn wait_until_safe(urls: &[Url], timeout: Duration) -> Result<(), Com
 /// cluster with fewer than 3 pods that are all ready has no better moment.
 fn missing_for_quorum(pods: &[Pod]) -> Vec<usize> {
     let first_stopped = pods.iter().rposition(|pod| *pod == Pod::Ready).unwrap_or(0);
-    let blocking_ordinals: Vec<_> = (0..first_stopped)
-        .filter(|ordinal| pods[*ordinal] != Pod::Ready)
-        .collect();
+    let blocking_ordinals: Vec<_> =
+        (0..first_stopped).filter(|ordinal| pods[*ordinal] != Pod::Ready).collect();
     let tolerated_failures = pods.len().saturating_sub(1) / 2;
     if blocking_ordinals.len() < tolerated_failures {
         return Vec::new();

@@ -56,10 +56,8 @@ impl Access {
             return Vec::new();
         };
         let passwords = password.strip_prefix(BOM).into_iter().chain([password.as_str()]);
-        let login = |password: &str| pb::AuthenticateRequest {
-            name: name.clone(),
-            password: password.to_owned(),
-        };
+        let login =
+            |password: &str| pb::AuthenticateRequest { name: name.clone(), password: password.to_owned() };
         passwords.map(login).collect()
     }
 }
@@ -105,20 +103,12 @@ impl Dialer {
     /// the first handshake.
     async fn connect(&self, url: &Url) -> io::Result<Halves> {
         let with_host = |host: &String| {
-            let host = if host.contains(':') {
-                format!("[{host}]")
-            } else {
-                host.clone()
-            };
+            let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
             Url::parse(&format!("{}://{host}:{}", url.scheme().name(), url.port())).ok()
         };
         let hosts = self.server_hosts.get(url).into_iter().flatten();
         let named_urls: Vec<_> = hosts.filter_map(with_host).collect();
-        let refusal = match self
-            .transport
-            .connect_to(named_urls.first().unwrap_or(url), url)
-            .await
-        {
+        let refusal = match self.transport.connect_to(named_urls.first().unwrap_or(url), url).await {
             // rustls reports a refused certificate as `InvalidData`.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => error,
             result => return result,
@@ -146,9 +136,7 @@ impl Dialer {
         let _runtime = runtime.enter();
         let mut endpoint = Endpoint::from_static("http://localhost");
         if let Some((interval, limit)) = self.access.keepalive {
-            endpoint = endpoint
-                .http2_keep_alive_interval(interval)
-                .keep_alive_timeout(limit);
+            endpoint = endpoint.http2_keep_alive_interval(interval).keep_alive_timeout(limit);
         }
         let (dialer, target) = (self.clone(), url.clone());
         let dial = tower::service_fn(move |_| dialer.clone().dial(target.clone()));

@@ -98,20 +98,14 @@ impl Catalog {
                 None if name == name::PROBE => {}
                 None => {
                     unknown.0 += 1;
-                    unknown
-                        .1
-                        .extend((unknown.1.len() < UNKNOWN_NAMES_MAX).then_some(name));
+                    unknown.1.extend((unknown.1.len() < UNKNOWN_NAMES_MAX).then_some(name));
                 }
             }
             if files.len() + unknown.0 as usize > FILES_MAX {
                 return Err(io::Error::other(format!("it has more than {FILES_MAX} files")));
             }
         }
-        let catalog = if timeline.is_some() {
-            Self::of(files)
-        } else {
-            Self::with_tails(files)
-        };
+        let catalog = if timeline.is_some() { Self::of(files) } else { Self::with_tails(files) };
         Ok(Self { unknown, ..catalog })
     }
 
@@ -129,10 +123,8 @@ impl Catalog {
         for file in files {
             by_timeline.entry(file.content.timeline()).or_default().push(file);
         }
-        let mut timelines: Vec<_> = by_timeline
-            .into_iter()
-            .map(|(id, files)| Listing::of(id, files, uses_tails))
-            .collect();
+        let mut timelines: Vec<_> =
+            by_timeline.into_iter().map(|(id, files)| Listing::of(id, files, uses_tails)).collect();
         timelines.sort_by_key(|listing| listing.links.last().map(|link| link.span.to.time_ms));
         let unknown = Default::default();
         Self { timelines, unknown }
@@ -140,23 +132,14 @@ impl Catalog {
 
     /// Returns the catalog as if the files that match `is_lost` did not exist, for a reader.
     pub fn without(&self, is_lost: impl Fn(&File) -> bool) -> Self {
-        Self::with_tails(
-            self.timelines
-                .iter()
-                .flat_map(Listing::files)
-                .filter(|file| !is_lost(file)),
-        )
+        Self::with_tails(self.timelines.iter().flat_map(Listing::files).filter(|file| !is_lost(file)))
     }
 }
 
 impl Link {
     pub fn file(&self) -> File {
         File {
-            content: if self.is_tail {
-                Content::Tail(self.span)
-            } else {
-                Content::Segment(self.span)
-            },
+            content: if self.is_tail { Content::Tail(self.span) } else { Content::Segment(self.span) },
             is_encrypted: self.is_encrypted,
             bytes: self.bytes,
         }
@@ -174,13 +157,9 @@ impl Listing {
             Content::Segment(span) | Content::Tail(span) => Some(span),
             Content::Base(_) => None,
         };
-        let mut listing = Self {
-            id,
-            ..Self::default()
-        };
-        let mut tails: Vec<_> = files
-            .extract_if(.., |file| matches!(file.content, Content::Tail(_)))
-            .collect();
+        let mut listing = Self { id, ..Self::default() };
+        let mut tails: Vec<_> =
+            files.extract_if(.., |file| matches!(file.content, Content::Tail(_))).collect();
         // The longest one comes first, and then overlaps the others that begin where it does.
         tails.sort_unstable_by_key(|file| Reverse(span_of(file)));
         for tail in tails {
@@ -263,9 +242,7 @@ impl Listing {
     /// Returns all files of the timeline, with the segments last.
     pub fn files(&self) -> impl Iterator<Item = File> {
         let bases = self.bases.iter().map(|(_, file, _)| *file);
-        bases
-            .chain(self.spares.iter().copied())
-            .chain(self.links.iter().map(Link::file))
+        bases.chain(self.spares.iter().copied()).chain(self.links.iter().map(Link::file))
     }
 
     /// Returns the bases that were taken within the segment at `link`, oldest first.
@@ -276,17 +253,12 @@ impl Listing {
 
     /// Whether the segment at `link` is restorable from its beginning.
     pub(crate) fn continues_restorable(&self, link: usize) -> bool {
-        self.links[link]
-            .parent
-            .is_some_and(|parent| self.links[parent].is_restorable)
+        self.links[link].parent.is_some_and(|parent| self.links[parent].is_restorable)
     }
 
     /// Returns the end of the newest restorable segment.
     pub(crate) fn newest_restorable(&self) -> Option<Boundary> {
-        self.links
-            .iter()
-            .rfind(|link| link.is_restorable)
-            .map(|link| link.span.to)
+        self.links.iter().rfind(|link| link.is_restorable).map(|link| link.span.to)
     }
 
     /// Returns the longest sequences of segments without a gap or a fork, as positions in `links`.
@@ -307,29 +279,19 @@ impl Listing {
         };
         let range = |links: Vec<usize>| {
             let (head, tail) = (&self.links[links[0]], &self.links[links[links.len() - 1]]);
-            let base = if self.continues_restorable(links[0]) {
-                None
-            } else {
-                self.bases_in(links[0]).next()
-            };
+            let base =
+                if self.continues_restorable(links[0]) { None } else { self.bases_in(links[0]).next() };
             let (first, last) = (base.map_or(head.span.from, |(base, _)| base.at), tail.span.to);
             let fork = self.is_forked.then(|| format!("/{:016x}", head.span.to.hash));
             Range {
-                times: first.time_ms..if head.is_misdated {
-                    first.time_ms
-                } else {
-                    last.time_ms
-                },
+                times: first.time_ms..if head.is_misdated { first.time_ms } else { last.time_ms },
                 id: name::directory(self.id) + &fork.unwrap_or_default(),
                 links,
                 first,
                 last,
             }
         };
-        self.group(|link| link.is_restorable, joins)
-            .into_iter()
-            .map(range)
-            .collect()
+        self.group(|link| link.is_restorable, joins).into_iter().map(range).collect()
     }
 
     /// Groups the segments for which `selected` is true into sequences. A segment is appended to its parent's
@@ -358,30 +320,24 @@ impl Listing {
     pub fn gap_before(&self, link: usize) -> Option<(Boundary, Boundary)> {
         let Link { span, parent, .. } = &self.links[link];
         let mut earlier = self.links[..link].iter().map(|link| link.span.to);
-        let before = parent
-            .is_none()
-            .then(|| earlier.rfind(|end| end.index <= span.from.index))??;
+        let before = parent.is_none().then(|| earlier.rfind(|end| end.index <= span.from.index))??;
         Some((before, span.from))
     }
 
     /// Returns the duration and the bytes of all segments after the one at `link`. No segment counts for more
     /// than `longest`, so that an outage or a jump of the clock cannot make files expire early.
     pub(crate) fn archived_after(&self, link: usize, longest: Duration) -> (Duration, u64) {
-        self.links[link + 1..]
-            .iter()
-            .fold((Duration::ZERO, 0), |(time, bytes), link| {
-                let duration = Duration::from_millis(link.duration_ms()).min(longest);
-                (time + duration, bytes.saturating_add(link.bytes))
-            })
+        self.links[link + 1..].iter().fold((Duration::ZERO, 0), |(time, bytes), link| {
+            let duration = Duration::from_millis(link.duration_ms()).min(longest);
+            (time + duration, bytes.saturating_add(link.bytes))
+        })
     }
 
     /// Returns the files that are no longer needed to restore the last `retention` period, with the segments
     /// last. The newest base before that period is kept, because restoring the period's start needs it. So is
     /// the base before that one, because a running export may still be reading it.
     pub(crate) fn expired(&self, retention: Duration, longest: Duration) -> Vec<File> {
-        let old = self
-            .bases
-            .partition_point(|(.., link)| self.archived_after(*link, longest).0 >= retention);
+        let old = self.bases.partition_point(|(.., link)| self.archived_after(*link, longest).0 >= retention);
         let Some((_, _, oldest_kept)) = old.checked_sub(2).map(|at| &self.bases[at]) else {
             return Vec::new();
         };

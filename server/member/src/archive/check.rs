@@ -14,10 +14,7 @@ pub async fn list_and_write(bucket: &ObjectBucket) -> io::Result<()> {
     let failed = |action| move |error| io::Error::other(format!("cannot {action}: {error}"));
     bucket.list("").try_next().await.map_err(failed("list it"))?;
     let content = Bytes::from_static(b"Written by `kelson archive check`. It is safe to delete.\n");
-    bucket
-        .put(PROBE, content)
-        .await
-        .map_err(failed("write into it"))?;
+    bucket.put(PROBE, content).await.map_err(failed("write into it"))?;
     // A bucket with immutable files refuses the deletion, and still works as an archive.
     let _ = bucket.delete(vec![PROBE.to_owned()]).await;
     Ok(())

@@ -53,9 +53,7 @@ fn walk(root: &Path, directory: &str, entries: &mpsc::Sender<Entry>) -> io::Resu
                 Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => continue,
                 Some(metadata) => metadata.map_err(|error| failed(&name, error))?.len(),
             };
-            entries
-                .blocking_send(Ok((name, bytes)))
-                .map_err(|_| io::ErrorKind::Interrupted)?;
+            entries.blocking_send(Ok((name, bytes))).map_err(|_| io::ErrorKind::Interrupted)?;
         }
     }
     Ok(())
@@ -63,6 +61,5 @@ fn walk(root: &Path, directory: &str, entries: &mpsc::Sender<Entry>) -> io::Resu
 
 /// Whether `name` is that of an unfinished file: `object_store` writes `NAME#NUMBER` and then renames it.
 pub(super) fn is_staged(name: &str) -> bool {
-    name.rsplit_once('#')
-        .is_some_and(|(name, number)| name.contains(".zst") && number.parse::<u64>().is_ok())
+    name.rsplit_once('#').is_some_and(|(name, number)| name.contains(".zst") && number.parse::<u64>().is_ok())
 }

@@ -22,15 +22,11 @@ const BEFORE_QUOTED_SIGNATURE: &str = "in the HTTP request '";
 /// Returns the text of an error without the credentials in the environment.
 pub(super) fn redacted(text: &str) -> String {
     let is_secret = |name: &str| {
-        Provider::ALL
-            .iter()
-            .any(|provider| name.starts_with(provider.variable_prefix()))
+        Provider::ALL.iter().any(|provider| name.starts_with(provider.variable_prefix()))
             && (name.contains("KEY") || name.contains("SECRET") || name.ends_with("TOKEN"))
     };
     let variables = std::env::vars_os().filter(|(name, _)| is_secret(&name.to_string_lossy()));
-    let secrets: Vec<_> = variables
-        .filter_map(|(_, value)| value.into_string().ok())
-        .collect();
+    let secrets: Vec<_> = variables.filter_map(|(_, value)| value.into_string().ok()).collect();
     without_credentials(text, &secrets)
 }
 
@@ -63,9 +59,7 @@ fn unescaped(xml: &str) -> String {
 /// Removes what Azure quotes of a request whose signature does not match.
 fn without_request(text: &str) -> String {
     let text = match text.to_ascii_lowercase().find(BEFORE_QUOTED_REQUEST) {
-        Some(start) => text[..start]
-            .rsplit_once(". ")
-            .map_or(&text[..start], |(sentences, _)| sentences),
+        Some(start) => text[..start].rsplit_once(". ").map_or(&text[..start], |(sentences, _)| sentences),
         None => text,
     };
     match text.split_once(BEFORE_QUOTED_SIGNATURE) {
@@ -94,16 +88,8 @@ mod tests {
     #[test]
     fn the_details_of_google_and_azure_remain_without_what_they_quote_of_the_request() {
         for (element, detail, expected) in [
-            (
-                "Details",
-                "Permission &apos;create&apos; denied",
-                "Permission 'create' denied",
-            ),
-            (
-                "Details",
-                "a&amp;b may not GET /b?sig=s1",
-                "<redacted> may not GET /b",
-            ),
+            ("Details", "Permission &apos;create&apos; denied", "Permission 'create' denied"),
+            ("Details", "a&amp;b may not GET /b?sig=s1", "<redacted> may not GET /b"),
             (
                 "AuthenticationErrorDetail",
                 "Signature did not match. String to sign used was rw\ns1",

@@ -73,11 +73,7 @@ impl Content {
     pub(crate) fn label(&self) -> String {
         let directory = directory(self.timeline());
         match *self {
-            Self::Base(Base {
-                at,
-                segment_end: (end, hash),
-                ..
-            }) => format!(
+            Self::Base(Base { at, segment_end: (end, hash), .. }) => format!(
                 "{directory}/base/{:020}-{}-{}-{end}-{hash:016x}{BASE_SUFFIX}",
                 at.index, at.revision, at.time_ms
             ),
@@ -91,11 +87,7 @@ impl Content {
                 to.time_ms,
                 from.hash,
                 to.hash,
-                if matches!(self, Self::Tail(_)) {
-                    TAIL_SUFFIX
-                } else {
-                    SEGMENT_SUFFIX
-                }
+                if matches!(self, Self::Tail(_)) { TAIL_SUFFIX } else { SEGMENT_SUFFIX }
             ),
         }
     }
@@ -120,11 +112,7 @@ impl Content {
         } else {
             let boundary = |at| Boundary::new(number(at)?, hash(6 + at)?, number(2 + at)?, number(4 + at)?);
             let span = Span::new(timeline, boundary(0)?, boundary(1)?)?;
-            if label.ends_with(TAIL_SUFFIX) {
-                Self::Tail(span)
-            } else {
-                Self::Segment(span)
-            }
+            if label.ends_with(TAIL_SUFFIX) { Self::Tail(span) } else { Self::Segment(span) }
         };
         // Accept only the exact spelling that this release writes, so that one file cannot have two names.
         (content.label() == label).then_some(content)
@@ -135,11 +123,7 @@ impl File {
     /// Returns the file with this name; `None` if this release does not write such a name.
     pub(crate) fn parse(name: &str, bytes: u64) -> Option<Self> {
         let label = name.strip_suffix(ENCRYPTED_SUFFIX);
-        Some(Self {
-            content: Content::parse(label.unwrap_or(name))?,
-            is_encrypted: label.is_some(),
-            bytes,
-        })
+        Some(Self { content: Content::parse(label.unwrap_or(name))?, is_encrypted: label.is_some(), bytes })
     }
 
     pub fn name(&self) -> String {

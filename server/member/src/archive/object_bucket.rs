@@ -50,11 +50,7 @@ impl ObjectBucket {
     pub fn open(location: &Location, user: User, spared: Vec<PathBuf>) -> io::Result<Self> {
         let (mut traffic, mut ignored_credentials) = (None, None);
         let (store, root, directory): (Box<dyn ObjectStore>, _, _) = match location {
-            Location::Bucket {
-                provider,
-                bucket,
-                path,
-            } => {
+            Location::Bucket { provider, bucket, path } => {
                 let variables = environment();
                 if *provider == Provider::Azure {
                     ignored_credentials = azure::ignored_credentials(&variables);
@@ -66,11 +62,7 @@ impl ObjectBucket {
             }
             Location::Directory(path) => {
                 let store = LocalFileSystem::new().with_fsync(true);
-                (
-                    Box::new(store),
-                    Path::from_absolute_path(path),
-                    Some(path.clone()),
-                )
+                (Box::new(store), Path::from_absolute_path(path), Some(path.clone()))
             }
         };
         Ok(Self {
@@ -91,10 +83,7 @@ impl ObjectBucket {
     /// Converts an error of the library, and removes the credentials from its text.
     fn failure(&self, error: &object_store::Error) -> io::Error {
         let root = std::iter::successors(error.source(), |error| (*error).source()).last();
-        let (mut text, root) = (
-            error.to_string(),
-            root.map(ToString::to_string).unwrap_or_default(),
-        );
+        let (mut text, root) = (error.to_string(), root.map(ToString::to_string).unwrap_or_default());
         if !text.contains(&root) {
             text = format!("{text}: {root}");
         }
@@ -163,34 +152,22 @@ impl Bucket for ObjectBucket {
         let listing = self.store.list(Some(&self.path(directory)));
         let relative = |file: object_store::ObjectMeta| {
             let name = file.location.as_ref().strip_prefix(self.root.as_ref());
-            (
-                name.unwrap_or_default().trim_start_matches('/').to_owned(),
-                file.size,
-            )
+            (name.unwrap_or_default().trim_start_matches('/').to_owned(), file.size)
         };
-        listing
-            .map_ok(relative)
-            .map_err(|error| self.failure(&error))
-            .boxed()
+        listing.map_ok(relative).map_err(|error| self.failure(&error)).boxed()
     }
 
     fn exists<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<bool>> {
-        Box::pin(async move {
-            exists(&*self.store, &self.path(name))
-                .await
-                .map_err(|error| self.failure(&error))
-        })
+        Box::pin(
+            async move { exists(&*self.store, &self.path(name)).await.map_err(|error| self.failure(&error)) },
+        )
     }
 
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
             let path = self.path(name);
             if self.directory.is_some() {
-                return self
-                    .store
-                    .get_range(&path, range)
-                    .await
-                    .map_err(|error| self.failure(&error));
+                return self.store.get_range(&path, range).await.map_err(|error| self.failure(&error));
             }
             // The library resumes only for a limited time since the request began. That can also end while
             // the caller is not reading, so one attempt may fail without progress.
@@ -228,24 +205,14 @@ impl Bucket for ObjectBucket {
     ) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             self.prepare(name, 0).await?;
-            let mut upload = self
-                .store
-                .put_multipart(&self.path(name))
-                .await
-                .map_err(|error| self.failure(&error))?;
+            let mut upload =
+                self.store.put_multipart(&self.path(name)).await.map_err(|error| self.failure(&error))?;
             let writing = async {
                 while let Some(part) = parts.try_next().await? {
                     self.prepare(name, part.len()).await?;
-                    upload
-                        .put_part(part.into())
-                        .await
-                        .map_err(|error| self.failure(&error))?;
+                    upload.put_part(part.into()).await.map_err(|error| self.failure(&error))?;
                 }
-                upload
-                    .complete()
-                    .await
-                    .map(drop)
-                    .map_err(|error| self.failure(&error))
+                upload.complete().await.map(drop).map_err(|error| self.failure(&error))
             };
             let written = writing.await;
             drop(parts);
@@ -281,9 +248,7 @@ impl Bucket for ObjectBucket {
                 refusals_in_row += 1;
             }
             let has_given_up = refusals_in_row == REFUSALS_MAX;
-            first_refusal.map_or(Ok(()), |first| {
-                Err(io::Error::other(Refused { first, has_given_up }))
-            })
+            first_refusal.map_or(Ok(()), |first| Err(io::Error::other(Refused { first, has_given_up })))
         })
     }
 
@@ -297,11 +262,7 @@ impl Bucket for ObjectBucket {
             for entry in path.iter().filter_map(|path| fs::read_dir(path).ok()).flatten() {
                 let entry = entry?;
                 if is_staged(&entry.file_name().to_string_lossy())
-                    && entry
-                        .metadata()?
-                        .modified()?
-                        .elapsed()
-                        .is_ok_and(|age| age > ABANDONED_AFTER)
+                    && entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
                 {
                     fs::remove_file(entry.path())?;
                 }
@@ -361,10 +322,8 @@ pub(super) async fn exists(store: &dyn ObjectStore, path: &Path) -> object_store
 /// a directory show that only in the text.
 fn is_refusal(error: &object_store::Error, text: &str) -> bool {
     let words = ["(code: 403)", "(code: 409)", "Operation not permitted"];
-    matches!(
-        error,
-        object_store::Error::PermissionDenied { .. } | object_store::Error::AlreadyExists { .. }
-    ) || words.iter().any(|words| text.contains(words))
+    matches!(error, object_store::Error::PermissionDenied { .. } | object_store::Error::AlreadyExists { .. })
+        || words.iter().any(|words| text.contains(words))
         || is_lock(text)
 }
 

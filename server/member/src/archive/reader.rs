@@ -119,19 +119,12 @@ impl Reader {
         let mut route = Route::find(catalog, selector, target)?;
         let (mut usable_files, mut warnings) = (None::<Catalog>, Vec::new());
         loop {
-            let bytes = route
-                .segments
-                .iter()
-                .fold(route.base.bytes, |sum, file| sum.saturating_add(file.bytes));
+            let bytes =
+                route.segments.iter().fold(route.base.bytes, |sum, file| sum.saturating_add(file.bytes));
             let error = match self.replay(&route, filter, &mut progress(bytes)).await {
                 Ok((merge, time_ms)) => {
                     let id = route.id;
-                    return Ok(Restored {
-                        merge,
-                        id,
-                        time_ms,
-                        warnings,
-                    });
+                    return Ok(Restored { merge, id, time_ms, warnings });
                 }
                 Err(error) => error,
             };
@@ -140,12 +133,8 @@ impl Reader {
             };
             // Look for the same target in a catalog without the bad file. Each attempt removes one file, so
             // the loop ends.
-            let rest = usable_files.insert(
-                usable_files
-                    .as_ref()
-                    .unwrap_or(catalog)
-                    .without(|other| other == &**file),
-            );
+            let rest = usable_files
+                .insert(usable_files.as_ref().unwrap_or(catalog).without(|other| other == &**file));
             warnings.push(error.to_string());
             let found = Route::find(rest, &route.id, route.target);
             route = found.map_err(|why| format!("{}; {why}", warnings.join("; ")))?;
@@ -174,16 +163,10 @@ impl Reader {
                 match route.target {
                     Target::Time(wanted) if is_last && record.time_ms > wanted => break,
                     Target::Revision(wanted) if merge.revision() == wanted => return Ok((merge, time_ms)),
-                    _ => merge
-                        .apply(&record)
-                        .map_err(|error| self.merge_failed(file, error))?,
+                    _ => merge.apply(&record).map_err(|error| self.merge_failed(file, error))?,
                 }
                 // A record that the base already includes was skipped, and does not change the state's time.
-                time_ms = if record.index > base.at.index {
-                    record.time_ms
-                } else {
-                    time_ms
-                };
+                time_ms = if record.index > base.at.index { record.time_ms } else { time_ms };
             }
             fetched = fetched.saturating_add(file.bytes);
             progress(fetched);
@@ -217,9 +200,7 @@ impl Reader {
         let unpacked = self.unpack(file, content.map_err(|why| ReadError::of(file, why))?)?;
         // The temporary file has no name. This text takes the place of its path in error messages.
         let name = Path::new("the snapshot in it");
-        let disk = unpacked
-            .into_disk(name)
-            .map_err(|fault| ReadError::Other(fault.to_string()))?;
+        let disk = unpacked.into_disk(name).map_err(|fault| ReadError::Other(fault.to_string()))?;
         let load = |scratch| {
             let snapshot = Database::open(&disk, name)?;
             let verify = || snapshot.verify_digest(&mut |_| ());
@@ -238,10 +219,7 @@ impl Reader {
             {
                 Ok(merge)
             }
-            _ => Err(ReadError::of(
-                file,
-                "the snapshot in it is not the one that its name says",
-            )),
+            _ => Err(ReadError::of(file, "the snapshot in it is not the one that its name says")),
         }
     }
 
@@ -279,20 +257,14 @@ impl Reader {
 
     /// Returns the error for a failed operation on a temporary file.
     pub fn scratch_failed(&self, error: &io::Error) -> ReadError {
-        ReadError::Other(format!(
-            "cannot use a temporary file in {}: {error}",
-            self.scratch.display()
-        ))
+        ReadError::Other(format!("cannot use a temporary file in {}: {error}", self.scratch.display()))
     }
 
     /// Returns the keys with which to decrypt `file`, or `None` if it is not encrypted. It fails if the file
     /// is encrypted and no key was given.
     fn identities_for(&self, file: &File) -> Result<Option<&Identities>, ReadError> {
         if file.is_encrypted && self.identities.is_empty() {
-            let why = format!(
-                "{} is encrypted; name a file with its private key in --identity",
-                file.name()
-            );
+            let why = format!("{} is encrypted; name a file with its private key in --identity", file.name());
             return Err(ReadError::Other(why));
         }
         Ok(file.is_encrypted.then_some(&self.identities))
@@ -306,13 +278,10 @@ impl Reader {
     ) -> impl Stream<Item = impl Future<Output = Result<Bytes, ReadError>> + 'a> + 'a {
         let get = async move |start: u64| {
             let (name, end) = (file.name(), file.bytes.min(start.saturating_add(REQUEST_BYTES)));
-            self.bucket
-                .get(&name, start..end)
-                .await
-                .map_err(|error| match error.kind() {
-                    io::ErrorKind::NotFound => ReadError::of(file, "it no longer exists"),
-                    _ => ReadError::Other(format!("cannot fetch {name}: {error}")),
-                })
+            self.bucket.get(&name, start..end).await.map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => ReadError::of(file, "it no longer exists"),
+                _ => ReadError::Other(format!("cannot fetch {name}: {error}")),
+            })
         };
         stream::iter((0..file.bytes).step_by(REQUEST_BYTES as usize)).map(get)
     }
@@ -324,17 +293,13 @@ impl Reader {
         let space = DiskSpace::of(&RealDisk::new(), &self.scratch);
         let mut room = space.and_then(DiskSpace::unpacked_bytes_max).unwrap_or(u64::MAX);
         let copy = |output: &mut dyn Write| loop {
-            let read = content
-                .read(&mut buffer)
-                .map_err(|why| ReadError::of(file, why))?;
+            let read = content.read(&mut buffer).map_err(|why| ReadError::of(file, why))?;
             if read == 0 {
                 return Ok(());
             }
             let full = || self.scratch_failed(&io::ErrorKind::StorageFull.into());
             room = room.checked_sub(read as u64).ok_or_else(full)?;
-            output
-                .write_all(&buffer[..read])
-                .map_err(|error| self.scratch_failed(&error))?;
+            output.write_all(&buffer[..read]).map_err(|error| self.scratch_failed(&error))?;
         };
         let copied = write_behind(&mut unpacked, copy).map_err(|error| self.scratch_failed(&error))?;
         copied.map(|()| unpacked)
@@ -357,11 +322,7 @@ pub(super) fn decode_segment(
     };
     let mut content = Vec::new();
     let opened = envelope::open(packed, &file.content.label(), identities)?;
-    if opened
-        .take(SEGMENT_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut content)?
-        > SEGMENT_BYTES_MAX
-    {
+    if opened.take(SEGMENT_BYTES_MAX as u64 + 1).read_to_end(&mut content)? > SEGMENT_BYTES_MAX {
         return Err(io::Error::other("it is larger than any segment"));
     }
     Ok(Records::new(&span, content.into()))

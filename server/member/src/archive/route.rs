@@ -45,10 +45,7 @@ impl Route {
     pub fn find(catalog: &Catalog, selector: &str, target: Target) -> Result<Self, String> {
         let mut selected = Vec::new();
         for listing in &catalog.timelines {
-            let ranges = listing
-                .ranges()
-                .into_iter()
-                .filter(|range| selects(selector, &range.id));
+            let ranges = listing.ranges().into_iter().filter(|range| selects(selector, &range.id));
             selected.extend(ranges.map(|range| (listing, range)));
         }
         let mut fits: Vec<_> = selected
@@ -88,9 +85,7 @@ impl Route {
             if let Some((_, file)) = listing.bases_in(link).rfind(|(base, _)| precedes(base.at)) {
                 break file;
             }
-            link = listing.links[link]
-                .parent
-                .expect("a range begins at a base, or after one");
+            link = listing.links[link].parent.expect("a range begins at a base, or after one");
         };
         segments.reverse();
         Self {
@@ -124,10 +119,7 @@ impl Route {
             Target::Latest => true,
             Target::EndOf(_) => false,
         };
-        let others = catalog
-            .timelines
-            .iter()
-            .filter(|listing| listing.id != self.base.content.timeline());
+        let others = catalog.timelines.iter().filter(|listing| listing.id != self.base.content.timeline());
         let rival = |listing: &Listing| {
             let (id, end) = (name::directory(listing.id), listing.links.last()?.span.to);
             let is_rival = selects(selector, &id) && listing.links.iter().any(|link| has_moment(link.span));
@@ -186,11 +178,7 @@ fn explain_ambiguity(fits: &[(&Listing, &Range, usize)], target: Target) -> Stri
         true => "a clock stepped back, so it occurred more than once; choose with --revision",
         false => "several histories have it; choose with --timeline",
     };
-    format!(
-        "{} is ambiguous: {remedy}: {}",
-        describe(target),
-        choices.collect::<Vec<_>>().join("; ")
-    )
+    format!("{} is ambiguous: {remedy}: {}", describe(target), choices.collect::<Vec<_>>().join("; "))
 }
 
 /// Returns the message for a `target` that no range contains, with the missing files and the nearest points
@@ -202,10 +190,7 @@ fn explain_absence(
     target: Target,
 ) -> String {
     let timeline = selector.split('/').next().unwrap_or(selector);
-    let listings = catalog
-        .timelines
-        .iter()
-        .filter(|listing| selects(timeline, &name::directory(listing.id)));
+    let listings = catalog.timelines.iter().filter(|listing| selects(timeline, &name::directory(listing.id)));
     if listings.clone().next().is_none() {
         return format!("there is no timeline {selector:?}; `kelson archive list` shows those that exist");
     }
@@ -215,21 +200,15 @@ fn explain_absence(
         Target::EndOf(span) => (span.to.time_ms, |at| at.time_ms),
         Target::Latest => (0, |at| at.time_ms),
     };
-    let causes: String = listings
-        .filter_map(|listing| missing_files(listing, wanted, of))
-        .collect();
+    let causes: String = listings.filter_map(|listing| missing_files(listing, wanted, of)).collect();
     // The first and the last point of each range, each as the value to compare with `wanted` and its text.
     let ends = selected.iter().flat_map(|(_, range)| {
-        let moments = [
-            (range.times.start, range.first),
-            (range.times.end.saturating_sub(1), range.last),
-        ];
+        let moments = [(range.times.start, range.first), (range.times.end.saturating_sub(1), range.last)];
         let has_times = !range.times.is_empty();
         moments.into_iter().filter_map(move |(time_ms, at)| match target {
-            Target::Revision(_) => Some((
-                at.revision,
-                format!("revision {} at {}", at.revision, time::format(at.time_ms)),
-            )),
+            Target::Revision(_) => {
+                Some((at.revision, format!("revision {} at {}", at.revision, time::format(at.time_ms))))
+            }
             _ => has_times.then(|| (time_ms, time::format(time_ms))),
         })
     });
@@ -249,20 +228,14 @@ fn explain_absence(
 /// comparable value, a time or a revision, from a segment boundary. Returns `None` if no missing file is to
 /// blame.
 fn missing_files(listing: &Listing, wanted: u64, of: fn(&Boundary) -> u64) -> Option<String> {
-    let mut link = listing
-        .links
-        .iter()
-        .position(|link| wanted <= of(&link.span.to))?;
+    let mut link = listing.links.iter().position(|link| wanted <= of(&link.span.to))?;
     while let Some(parent) = listing.links[link].parent {
         link = parent;
     }
     match listing.gap_before(link) {
         Some(gap) => Some(format!(": {}", describe_gap(listing.id, gap))),
         None if wanted < of(&listing.links[link].span.from) || listing.links[link].is_restorable => None,
-        None => Some(format!(
-            ": no file in {}/base precedes it",
-            name::directory(listing.id)
-        )),
+        None => Some(format!(": no file in {}/base precedes it", name::directory(listing.id))),
     }
 }
 

@@ -41,16 +41,8 @@ pub async fn archive_with_file(
     faults: mpsc::UnboundedSender<Fault>,
 ) {
     let saved = file.lock().clone();
-    let memory = Memory {
-        url: String::new(),
-        saved,
-        save: Arc::new(move |bytes| *file.lock() = bytes),
-    };
-    let options = Options {
-        second,
-        queue_bytes,
-        ..Options::new(retention, Recipients::default())
-    };
+    let memory = Memory { url: String::new(), saved, save: Arc::new(move |bytes| *file.lock() = bytes) };
+    let options = Options { second, queue_bytes, ..Options::new(retention, Recipients::default()) };
     let archiver = Archiver::new((node, executor), bucket, options, memory, Arc::default(), faults);
     archiver.run(std::future::pending()).await;
 }
@@ -77,11 +69,7 @@ impl Listed {
     pub async fn of(bucket: Arc<dyn Bucket>) -> std::io::Result<Self> {
         let catalog = Catalog::list(&*bucket, None).await?;
         let (identities, scratch) = (Identities::default(), std::env::temp_dir());
-        let reader = Reader {
-            bucket,
-            identities,
-            scratch,
-        };
+        let reader = Reader { bucket, identities, scratch };
         Ok(Self { reader, catalog })
     }
 
@@ -108,18 +96,12 @@ impl Listed {
 
     async fn export(&self, id: &str, target: Target) -> Result<Vec<u8>, String> {
         let all: KeyFilter = Arc::new(|_, _| true);
-        let restored = self
-            .reader
-            .restore(&self.catalog, id, target, &all, |_| |_| ())
-            .await?;
+        let restored = self.reader.restore(&self.catalog, id, target, &all, |_| |_| ()).await?;
         if let Some(warning) = restored.warnings.into_iter().next() {
             return Err(warning);
         }
         let mut snapshot = Vec::new();
-        restored
-            .merge
-            .write_snapshot(&mut snapshot)
-            .map_err(|error| error.to_string())?;
+        restored.merge.write_snapshot(&mut snapshot).map_err(|error| error.to_string())?;
         Ok(snapshot)
     }
 }
@@ -128,30 +110,18 @@ impl Listed {
 /// segment among them: once in its envelope, and once as bare records, which are applied to `merge`. Nothing
 /// may panic, and every range that the names offer must have a route.
 pub fn read_anything(bytes: &[u8], mut merge: Merge) {
-    let end = bytes
-        .windows(2)
-        .position(|pair| pair == b"\n\n")
-        .unwrap_or(bytes.len());
-    let (names, content) = (
-        String::from_utf8_lossy(&bytes[..end]),
-        bytes.get(end + 2..).unwrap_or_default(),
-    );
+    let end = bytes.windows(2).position(|pair| pair == b"\n\n").unwrap_or(bytes.len());
+    let (names, content) = (String::from_utf8_lossy(&bytes[..end]), bytes.get(end + 2..).unwrap_or_default());
     let files: Vec<_> = names.lines().filter_map(|name| File::parse(name, 1)).collect();
     let catalog = Catalog::with_tails(files.iter().copied());
     for listing in &catalog.timelines {
         listing.expired(Duration::from_secs(1), Duration::from_secs(1));
         for range in listing.ranges() {
-            let ends = [
-                Target::Revision(range.first.revision),
-                Target::Revision(range.last.revision),
-            ];
+            let ends = [Target::Revision(range.first.revision), Target::Revision(range.last.revision)];
             let times = [range.times.clone().next(), range.times.clone().next_back()];
             for target in times.into_iter().flatten().map(Target::Time).chain(ends) {
                 let route = Route::find(&catalog, &range.id, target);
-                assert!(
-                    route.as_ref().err().is_none_or(|why| why.contains("ambiguous")),
-                    "{route:?}"
-                );
+                assert!(route.as_ref().err().is_none_or(|why| why.contains("ambiguous")), "{route:?}");
             }
             let _ = Route::find(&catalog, "", Target::Time(range.times.end));
         }
@@ -164,9 +134,7 @@ pub fn read_anything(bytes: &[u8], mut merge: Merge) {
         let _ = decode_segment(&file, content, None).map(Iterator::count);
         let mut records = Records::new(&span, content.to_vec().into());
         if records.all(|record| record.is_ok_and(|record| merge.apply(&record).is_ok())) {
-            merge
-                .write_snapshot(&mut std::io::sink())
-                .expect("the scratch file works");
+            merge.write_snapshot(&mut std::io::sink()).expect("the scratch file works");
         }
     }
 }

@@ -37,11 +37,7 @@ fn chain(seconds: impl IntoIterator<Item = (u64, u64)>, bases: &[u64]) -> Vec<Fi
     let mut files = Vec::new();
     for (number, (from, to)) in (0..).zip(seconds) {
         let span = Span::new(1, boundary(number, 0, from), boundary(number + 1, 0, to)).unwrap();
-        let base = Base {
-            timeline: 1,
-            at: span.from,
-            segment_end: span.to.state(),
-        };
+        let base = Base { timeline: 1, at: span.from, segment_end: span.to.state() };
         files.push(file(Content::Segment(span)));
         files.extend(bases.contains(&number).then(|| file(Content::Base(base))));
     }
@@ -80,25 +76,14 @@ fn the_routes_to_second_22() {
 fn no_route_crosses_a_gap_and_the_refusal_names_the_file_and_the_nearest_times() {
     let is_third = |file: &File| matches!(file.content, Content::Segment(span) if span.from.index == 20);
     let catalog = Catalog::of(chain(steady(7), &[0, 5])).without(is_third);
-    assert_eq!(
-        [0, 9, 25, 34].map(|second| route(&catalog, second)),
-        [Ok(1), Ok(2), Ok(1), Ok(2)]
-    );
+    assert_eq!([0, 9, 25, 34].map(|second| route(&catalog, second)), [Ok(1), Ok(2), Ok(1), Ok(2)]);
     for second in [11, 24] {
         let why = route(&catalog, second).unwrap_err();
-        assert!(
-            why.contains("0000000000000001/log/00000000000000000020-*"),
-            "{why}"
-        );
-        assert!(
-            why.ends_with("are 1970-01-01T00:00:09.999Z and 1970-01-01T00:00:25.000Z."),
-            "{why}"
-        );
+        assert!(why.contains("0000000000000001/log/00000000000000000020-*"), "{why}");
+        assert!(why.ends_with("are 1970-01-01T00:00:09.999Z and 1970-01-01T00:00:25.000Z."), "{why}");
     }
     assert!(
-        route(&catalog, 35)
-            .unwrap_err()
-            .ends_with("newest restorable time is 1970-01-01T00:00:34.999Z.")
+        route(&catalog, 35).unwrap_err().ends_with("newest restorable time is 1970-01-01T00:00:34.999Z.")
     );
 }
 
@@ -119,9 +104,7 @@ fn a_time_that_occurred_twice_is_ambiguous_and_a_clocks_jump_offers_no_old_state
 fn each_branch_of_a_fork_is_selected_by_its_own_id() {
     let mut files = chain(steady(2), &[0]);
     assert!(!Catalog::of(files.clone()).timelines[0].is_forked);
-    files.push(file(Content::Segment(
-        Span::new(1, boundary(1, 0, 5), boundary(2, 0xb, 9)).unwrap(),
-    )));
+    files.push(file(Content::Segment(Span::new(1, boundary(1, 0, 5), boundary(2, 0xb, 9)).unwrap())));
     let catalog = Catalog::of(files.clone());
     assert!(
         catalog.timelines[0].is_forked && route(&catalog, 7).unwrap_err().contains("choose with --timeline")
@@ -134,20 +117,12 @@ fn each_branch_of_a_fork_is_selected_by_its_own_id() {
 fn pruning_keeps_two_bases_before_the_retention_whatever_the_clock_did() {
     let expired = |files: Vec<File>, seconds| {
         let listing = Catalog::of(files).timelines.remove(0);
-        listing
-            .expired(Duration::from_secs(seconds), Duration::from_secs(10))
-            .len()
+        listing.expired(Duration::from_secs(seconds), Duration::from_secs(10)).len()
     };
     let bases = [0, 10, 20, 30];
     // 45 s follow the last base, and 50 s more each earlier one.
-    assert_eq!(
-        [146, 145, 95, 45].map(|seconds| expired(chain(steady(40), &bases), seconds)),
-        [0, 0, 11, 22]
-    );
-    assert_eq!(
-        expired(chain(steady(39).chain([(195, 1000 * HOUR)]), &bases), 150),
-        0
-    );
+    assert_eq!([146, 145, 95, 45].map(|seconds| expired(chain(steady(40), &bases), seconds)), [0, 0, 11, 22]);
+    assert_eq!(expired(chain(steady(39).chain([(195, 1000 * HOUR)]), &bases), 150), 0);
 }
 
 #[test]
@@ -155,9 +130,7 @@ fn a_revision_that_falls_across_a_gap_is_a_fork() {
     let at = |index, revision| Boundary::new(index, 0xb, revision, 60_000).unwrap();
     for (revision, is_forked) in [(2, true), (3, false)] {
         let mut files = chain(steady(3), &[0]);
-        files.push(file(Content::Segment(
-            Span::new(1, at(50, revision), at(60, 9)).unwrap(),
-        )));
+        files.push(file(Content::Segment(Span::new(1, at(50, revision), at(60, 9)).unwrap())));
         assert_eq!(Catalog::of(files).timelines[0].is_forked, is_forked);
     }
 }

@@ -31,18 +31,17 @@ pub fn parse(text: &str, now_ms: u64) -> Result<u64, String> {
             .map_err(|_| "it is before 1970".to_owned());
     }
     let completed = ["Z", ":00Z", "T00:00:00Z"].map(|rest| format!("{text}{rest}"));
-    Err(
-        match completed.iter().find(|completed| absolute(completed).is_some()) {
-            Some(utc) => {
-                format!("it is ambiguous without a time zone; for UTC write '{utc}', or else give the offset")
-            }
-            None if parse_period(text).is_ok() => {
-                format!("it is ambiguous; for a time in the past write '{text} ago'")
-            }
-            None => "expected a time such as 2026-03-08T09:02:10Z, 2026-03-08T10:02:10+01:00 or '10m ago'"
-                .to_owned(),
-        },
-    )
+    Err(match completed.iter().find(|completed| absolute(completed).is_some()) {
+        Some(utc) => {
+            format!("it is ambiguous without a time zone; for UTC write '{utc}', or else give the offset")
+        }
+        None if parse_period(text).is_ok() => {
+            format!("it is ambiguous; for a time in the past write '{text} ago'")
+        }
+        None => {
+            "expected a time such as 2026-03-08T09:02:10Z, 2026-03-08T10:02:10+01:00 or '10m ago'".to_owned()
+        }
+    })
 }
 
 #[cfg(test)]
@@ -55,25 +54,14 @@ mod tests {
         assert_eq!(format(now), "2026-03-08T09:02:10.204Z");
         assert_eq!(format(0), "1970-01-01T00:00:00.000Z");
         assert!(format(u64::MAX).starts_with("9999-"));
-        for text in [
-            "2026-03-08T09:02:10.204Z",
-            "2026-03-08 10:02:10.2049+01:00",
-            "0s ago",
-        ] {
+        for text in ["2026-03-08T09:02:10.204Z", "2026-03-08 10:02:10.2049+01:00", "0s ago"] {
             assert_eq!(parse(text, now), Ok(now), "{text}");
         }
         assert_eq!(parse("1d10m ago", now), Ok(now - 87_000_000));
         for text in ["2026-03-08T09:02:10", "2026-03-08 09:02", "2026-03-08", "10m"] {
             assert!(parse(text, now).unwrap_err().contains("ambiguous"), "{text}");
         }
-        for text in [
-            "",
-            "yesterday",
-            "-10m ago",
-            "ago",
-            "1772960530",
-            "1969-01-01T00:00:00Z",
-        ] {
+        for text in ["", "yesterday", "-10m ago", "ago", "1772960530", "1969-01-01T00:00:00Z"] {
             assert!(parse(text, now).is_err(), "{text}");
         }
     }

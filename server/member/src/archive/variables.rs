@@ -45,11 +45,7 @@ impl Role {
             (Provider::Google, "BASE_URL") => Self::Setting,
             (Provider::Google, "BEARER_TOKEN") => Self::Temporary,
             (Provider::Google, _) if [KEY_VARIABLE, PATH_VARIABLE].contains(&name) => Self::KeyFile,
-            _ => rest
-                .to_ascii_lowercase()
-                .parse::<ClientConfigKey>()
-                .map(|_| Self::Setting)
-                .ok()?,
+            _ => rest.to_ascii_lowercase().parse::<ClientConfigKey>().map(|_| Self::Setting).ok()?,
         })
     }
 

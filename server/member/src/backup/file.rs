@@ -55,8 +55,7 @@ impl SnapshotFile {
     /// Makes the file durable, verifies its digest and its rows, and renames it. The file is read twice, and
     /// `progress` receives the bytes read so far.
     pub fn commit(mut self, progress: &mut dyn FnMut(u64)) -> Result<(), Fault> {
-        self.sync()
-            .map_err(|error| Fault::io("sync", &self.part, error))?;
+        self.sync().map_err(|error| Fault::io("sync", &self.part, error))?;
         let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
         database.verify_digest(progress)?;
         check_rows(&database, &mut |bytes| progress(database.bytes() + bytes))?;
@@ -67,8 +66,7 @@ impl SnapshotFile {
     /// all rows and leases. The other thread verifies the digest, or compares a file that has no digest with
     /// what was written.
     pub fn commit_with<T>(mut self, read: impl FnOnce(&Database) -> Result<T, Fault>) -> Result<T, Fault> {
-        self.sync()
-            .map_err(|error| Fault::io("sync", &self.part, error))?;
+        self.sync().map_err(|error| Fault::io("sync", &self.part, error))?;
         let database = Database::open(&ReadOnlyDisk::new(), &self.part)?;
         let verify = || match database.has_digest() {
             true => database.verify_digest(&mut |_| ()),
@@ -83,8 +81,7 @@ impl SnapshotFile {
     /// As [`SnapshotFile::commit`] for an encrypted snapshot, which can only be compared with what was
     /// written.
     pub(crate) fn commit_opaque(mut self) -> Result<(), Fault> {
-        self.sync()
-            .map_err(|error| Fault::io("sync", &self.part, error))?;
+        self.sync().map_err(|error| Fault::io("sync", &self.part, error))?;
         self.compare_checksum()?;
         self.rename()
     }
@@ -145,28 +142,18 @@ fn claim(path: &Path) -> io::Result<File> {
     let lock = |file: &File| match file.try_lock() {
         // A file system without locks protects nothing, and is no reason to fail.
         Ok(()) | Err(TryLockError::Error(_)) if is_at(file, path) => Ok(()),
-        _ => Err(io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            "another process is writing this file",
-        )),
+        _ => Err(io::Error::new(io::ErrorKind::ResourceBusy, "another process is writing this file")),
     };
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let old = File::options().write(true).custom_flags(flags).open(path);
     if let Ok(old) = &old {
         lock(old)?;
     }
-    if !old
-        .as_ref()
-        .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-    {
+    if !old.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         // If this fails for a file that exists, so does the creation.
         let _ = fs::remove_file(path);
     }
-    let file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     lock(&file)?;
     owner::give_created(path);
     Ok(file)
@@ -231,34 +218,22 @@ mod tests {
 
         let mut bytes = Vec::new();
         let write = |mut writer: Writer<&mut Vec<u8>>| {
-            writer
-                .end_bucket(b"key")
-                .and_then(|()| writer.end_bucket(b"meta"))
-                .and_then(|()| writer.finish())
+            writer.end_bucket(b"key").and_then(|()| writer.end_bucket(b"meta")).and_then(|()| writer.finish())
         };
         let mut measure = Writer::measure();
-        measure
-            .end_bucket(b"key")
-            .and_then(|()| measure.end_bucket(b"meta"))
-            .unwrap();
+        measure.end_bucket(b"key").and_then(|()| measure.end_bucket(b"meta")).unwrap();
         write(Writer::new(&mut bytes, measure.finish().unwrap()).unwrap()).unwrap();
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &bytes);
-        for (digest, is_changed) in [
-            (&[][..], false),
-            (&[], true),
-            (digest.as_ref(), false),
-            (digest.as_ref(), true),
-        ] {
+        for (digest, is_changed) in
+            [(&[][..], false), (&[], true), (digest.as_ref(), false), (digest.as_ref(), true)]
+        {
             let scratch = tempfile::tempdir().unwrap();
             let mut file = SnapshotFile::create(&scratch.path().join("backup.db")).unwrap();
             file.write_all(&[&bytes, digest].concat()).unwrap();
             file.file.write_all_at(&[is_changed.into()], 4000).unwrap();
             let committed = file.commit_with(|database| check_rows(database, &mut |_| ()));
             assert_eq!(committed.is_err(), is_changed, "{committed:?}");
-            assert_eq!(
-                fs::read_dir(scratch.path()).unwrap().count(),
-                usize::from(!is_changed)
-            );
+            assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), usize::from(!is_changed));
         }
     }
 

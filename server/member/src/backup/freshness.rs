@@ -63,11 +63,7 @@ async fn give_up(node: &Node) -> Result<Freshness, SnapshotError> {
     let mut leaderless = Duration::ZERO;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        leaderless = if has_leader(node) {
-            Duration::ZERO
-        } else {
-            leaderless + POLL_INTERVAL
-        };
+        leaderless = if has_leader(node) { Duration::ZERO } else { leaderless + POLL_INTERVAL };
         let is_late = began.elapsed() >= wait_max;
         // A member that reaches a quorum is about to have a leader, so it waits for the full time.
         if leaderless >= leaderless_min && (is_late || !node.peer_view().reach().has_quorum()) {

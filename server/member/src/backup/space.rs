@@ -12,10 +12,7 @@ use crate::config::Config;
 /// Returns the directories of a member's data and WAL.
 pub(crate) fn own_directories(config: &Config) -> Vec<PathBuf> {
     let member = config.data_dir.join("member");
-    vec![
-        config.wal_dir.clone().unwrap_or_else(|| member.join("wal")),
-        member,
-    ]
+    vec![config.wal_dir.clone().unwrap_or_else(|| member.join("wal")), member]
 }
 
 /// Fails unless `bytes` more fit into the directory `path` without endangering the member's files in `own`.

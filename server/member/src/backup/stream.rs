@@ -156,18 +156,11 @@ fn export(
     let export = Export::pin(reader.tables())?;
     let revision = export.revision();
     let export = export.measure(&mut |_| {
-        if measured.is_closed() {
-            Err(cancelled())
-        } else {
-            producer.check_hold()
-        }
+        if measured.is_closed() { Err(cancelled()) } else { producer.check_hold() }
     })?;
     let size = (revision, export.bytes() + DIGEST_BYTES);
     measured.send(size).map_err(|_| cancelled())?;
-    export.write(&mut Blocks {
-        block: Vec::with_capacity(BLOCK_BYTES),
-        send: |block| producer.send(block),
-    })
+    export.write(&mut Blocks { block: Vec::with_capacity(BLOCK_BYTES), send: |block| producer.send(block) })
 }
 
 fn cancelled() -> io::Error {
@@ -269,11 +262,7 @@ mod tests {
     async fn a_consumer_that_stalls_is_cut_off_and_told_so() {
         let (mut producer, mut stream) = channel(Duration::from_millis(1));
         stream.remaining_bytes = 100;
-        let mut send = || {
-            producer
-                .send(Bytes::from_static(b"x"))
-                .map_err(|error| error.kind())
-        };
+        let mut send = || producer.send(Bytes::from_static(b"x")).map_err(|error| error.kind());
         assert_eq!([send(), send()], [Ok(()); BLOCKS_QUEUED_MAX]);
         assert!(stream.next().await.is_ok());
         assert_eq!([send(), send()], [Ok(()), Err(io::ErrorKind::TimedOut)]);

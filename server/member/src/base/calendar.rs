@@ -13,7 +13,5 @@ pub(crate) static LOCAL_ZONE: LazyLock<TimeZone> = LazyLock::new(TimeZone::syste
 /// Converts a time since the Unix epoch. A time beyond the year 9999 becomes the latest one that can be
 /// printed.
 pub(crate) fn timestamp(since_epoch: Duration) -> Timestamp {
-    Timestamp::UNIX_EPOCH
-        .checked_add(since_epoch)
-        .unwrap_or(Timestamp::MAX)
+    Timestamp::UNIX_EPOCH.checked_add(since_epoch).unwrap_or(Timestamp::MAX)
 }

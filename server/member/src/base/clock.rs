@@ -6,10 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 ///
 /// The result can jump, and differs between members. Use it for dates, and an `Instant` for timeouts. Code
 /// that the simulation must control calls `Executor::unix_micros` instead.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "logs, backups, JWTs and certificates name dates"
-)]
+#[expect(clippy::disallowed_methods, reason = "logs, backups, JWTs and certificates name dates")]
 pub fn wall_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -88,10 +88,9 @@ impl Cause {
                 "See the log of the member that is dialed. It does that if only one end uses TLS, or if a certificate lacks \
                  the dialer's address.",
             ),
-            Self::Silence if is_running => (
-                "there is no response",
-                "Check the firewall, the routes and DNS between the members.",
-            ),
+            Self::Silence if is_running => {
+                ("there is no response", "Check the firewall, the routes and DNS between the members.")
+            }
             Self::Silence => (
                 "there is no response",
                 "Check its machine, its process and the network. If it is lost for good, see docs/recovery/replace-member.md.",

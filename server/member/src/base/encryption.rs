@@ -55,15 +55,10 @@ impl KeySource {
             }
             // The shell would quote it in its message.
             Self::Command(command)
-                if command
-                    .lines()
-                    .find(|line| is_content(line))
-                    .is_some_and(secret::is_key) =>
+                if command.lines().find(|line| is_content(line)).is_some_and(secret::is_key) =>
             {
-                Err(
-                    "--encryption-key-command takes a command that prints the key, not the key itself"
-                        .to_owned(),
-                )
+                Err("--encryption-key-command takes a command that prints the key, not the key itself"
+                    .to_owned())
             }
             Self::Command(command) => key_command::run(command, TEXT_BYTES_MAX)
                 .and_then(|output| parse(&secret::contents(&output, TEXT_BYTES_MAX)?))
@@ -85,15 +80,10 @@ pub fn parse(text: &[u8]) -> Result<Keyring, String> {
         .split(|byte| *byte == b'\n')
         .map(|line| line.strip_prefix(secret::BOM.as_bytes()).unwrap_or(line));
     let lines = (1..).zip(lines.map(<[u8]>::trim_ascii));
-    let mut lines = lines
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"))
-        .peekable();
+    let mut lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#")).peekable();
     let encrypts = lines.next_if(|(_, line)| *line == PLAINTEXT.as_bytes()).is_none();
     let keys = lines.map(|(number, line)| {
-        let key = STANDARD
-            .decode(line)
-            .ok()
-            .and_then(|key| <[u8; KEY_BYTES]>::try_from(key).ok());
+        let key = STANDARD.decode(line).ok().and_then(|key| <[u8; KEY_BYTES]>::try_from(key).ok());
         key.ok_or_else(|| format!("line {number} {}", mistake(line)))
     });
     match keys.collect::<Result<Vec<_>, _>>()? {
@@ -105,11 +95,7 @@ pub fn parse(text: &[u8]) -> Result<Keyring, String> {
 
 /// Says why `line` is no key.
 fn mistake(line: &[u8]) -> String {
-    let word = line
-        .split(|byte| *byte == b'#')
-        .next()
-        .unwrap_or_default()
-        .trim_ascii();
+    let word = line.split(|byte| *byte == b'#').next().unwrap_or_default().trim_ascii();
     if word.len() >= KEY_BYTES && word.iter().all(u8::is_ascii_hexdigit) {
         "is in hex, and must be in base64; `xxd -r -p | base64` converts it".to_owned()
     } else if word.len() < line.len() && word.is_ascii() {

@@ -55,16 +55,10 @@ impl Recipients {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let lines = secret::bare(text)
-            .lines()
-            .filter(|line| !line.trim_start().starts_with('#'));
+        let lines = secret::bare(text).lines().filter(|line| !line.trim_start().starts_with('#'));
         let keys = lines.collect::<Vec<_>>().join("\n");
-        let recipients = Self(
-            super::list::with_commas(&keys)
-                .split(',')
-                .map(|key| key.trim().to_owned())
-                .collect(),
-        );
+        let recipients =
+            Self(super::list::with_commas(&keys).split(',').map(|key| key.trim().to_owned()).collect());
         if recipients.0.len() > RECIPIENTS_MAX {
             return Err(format!("there can be at most {RECIPIENTS_MAX} keys"));
         }
@@ -83,17 +77,12 @@ impl Recipients {
         ) {
             (Ok(key), _) => Ok(Box::new(key) as Box<dyn age::Recipient>),
             (_, Ok(key)) => Ok(Box::new(key) as _),
-            _ => Err(format!(
-                "key {number} is not a public key of age, as `age-keygen -y` prints it"
-            )),
+            _ => Err(format!("key {number} is not a public key of age, as `age-keygen -y` prints it")),
         };
         let keys: Vec<_> = (1..).zip(&self.0).map(parse).collect::<Result<_, _>>()?;
-        let encryptor = self
-            .encrypts()
-            .then(|| age::Encryptor::with_recipients(keys.iter().map(|key| &**key)));
-        encryptor
-            .transpose()
-            .map_err(|error| format!("age refuses these keys: {error}"))
+        let encryptor =
+            self.encrypts().then(|| age::Encryptor::with_recipients(keys.iter().map(|key| &**key)));
+        encryptor.transpose().map_err(|error| format!("age refuses these keys: {error}"))
     }
 }
 
@@ -176,24 +165,15 @@ pub(crate) fn pack(
 /// Returns [`LEVEL`] if that shrinks a sample of `chunks` by at least a fifth, and otherwise
 /// [`SKIPPING_LEVEL`].
 fn level_for(chunks: &[Bytes]) -> io::Result<i32> {
-    let sampled = chunks
-        .iter()
-        .step_by(chunks.len().div_ceil(SAMPLED_CHUNKS).max(1));
-    let sample = sampled
-        .map(|chunk| &chunk[..chunk.len().min(SAMPLE_BYTES_MAX)])
-        .collect::<Vec<_>>()
-        .concat();
+    let sampled = chunks.iter().step_by(chunks.len().div_ceil(SAMPLED_CHUNKS).max(1));
+    let sample =
+        sampled.map(|chunk| &chunk[..chunk.len().min(SAMPLE_BYTES_MAX)]).collect::<Vec<_>>().concat();
     let compresses = zstd::bulk::compress(&sample, LEVEL)?.len() <= sample.len() - sample.len() / 5;
     Ok(if compresses { LEVEL } else { SKIPPING_LEVEL })
 }
 
 fn label_frame(label: &str) -> Vec<u8> {
-    [
-        &LABEL_MAGIC,
-        &(label.len() as u32).to_le_bytes(),
-        label.as_bytes(),
-    ]
-    .concat()
+    [&LABEL_MAGIC, &(label.len() as u32).to_le_bytes(), label.as_bytes()].concat()
 }
 
 /// Why a file that may well be intact cannot be read.
@@ -202,10 +182,7 @@ pub const NO_MATCHING_KEY: &str = "no key of --identity decrypts it";
 /// Parses a file of private keys. age's parser refuses the spaces that an editor or a paste leaves around a
 /// line.
 pub fn identity_file(contents: &[u8]) -> io::Result<age::IdentityFile<age::NoCallbacks>> {
-    let lines: Vec<_> = contents
-        .split(|byte| *byte == b'\n')
-        .map(<[u8]>::trim_ascii)
-        .collect();
+    let lines: Vec<_> = contents.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
     age::IdentityFile::from_buffer(&lines.join(&b'\n')[..])
 }
 
@@ -241,9 +218,7 @@ impl Identities {
     /// Returns the plaintext of the age file `input`. Reading it fails if the file was changed or truncated.
     pub fn decrypt<R: BufRead>(&self, input: R) -> io::Result<impl Read + use<R>> {
         if self.is_empty() {
-            return Err(io::Error::other(
-                "it is encrypted; name a file with its private key in --identity",
-            ));
+            return Err(io::Error::other("it is encrypted; name a file with its private key in --identity"));
         }
         let keys = self.0.iter().map(|key| &**key as &dyn age::Identity);
         let decrypted = age::Decryptor::new_buffered(input).and_then(|decryptor| decryptor.decrypt(keys));
@@ -266,10 +241,7 @@ pub(crate) fn open<'a>(
         None => Box::new(input),
     };
     let (expected, mut found) = (label_frame(label), Vec::new());
-    input
-        .by_ref()
-        .take(expected.len() as u64)
-        .read_to_end(&mut found)?;
+    input.by_ref().take(expected.len() as u64).read_to_end(&mut found)?;
     if found != expected {
         return Err(io::Error::other(match expected.starts_with(&found) {
             true => "it is truncated",
@@ -309,9 +281,7 @@ mod tests {
                 let mut flipped = file.clone();
                 flipped[at] ^= 1 << (at % 8);
                 assert!(
-                    read(&flipped, "name", identities)
-                        .ok()
-                        .is_none_or(|read| read == content),
+                    read(&flipped, "name", identities).ok().is_none_or(|read| read == content),
                     "byte {at}"
                 );
             }
@@ -333,11 +303,7 @@ mod tests {
             let content = chunks.concat();
             for is_behind in [false, true] {
                 let file = pack(&chunks, "name", &Recipients::default(), is_behind).unwrap();
-                assert!(
-                    file.len() * 100 < content.len() * percent_max,
-                    "{} bytes",
-                    file.len()
-                );
+                assert!(file.len() * 100 < content.len() * percent_max, "{} bytes", file.len());
                 assert!(read(&file, "name", None).unwrap() == content);
             }
         }
@@ -351,33 +317,16 @@ mod tests {
         let list = format!("\u{feff}# Ann, and her spare\r\n{public}\r\n  \r\n  # end\r\n");
         assert_eq!(Recipients::parse(&list), Recipients::parse(&public));
         assert!(Recipients::parse("# only a comment\n").is_err());
-        let file = format!(
-            "# created: today\r\n   \r\n  {} \r\n",
-            key.to_string().expose_secret()
-        );
-        assert_eq!(
-            identity_file(file.as_bytes())
-                .unwrap()
-                .into_identities()
-                .unwrap()
-                .len(),
-            1
-        );
+        let file = format!("# created: today\r\n   \r\n  {} \r\n", key.to_string().expose_secret());
+        assert_eq!(identity_file(file.as_bytes()).unwrap().into_identities().unwrap().len(), 1);
     }
 
     #[test]
     fn a_private_key_in_place_of_a_recipient_is_not_quoted() {
         use age::secrecy::ExposeSecret;
         let key = age::pq::Identity::generate();
-        assert!(
-            Recipients::parse(&key.to_public().to_string())
-                .unwrap()
-                .encrypts()
-        );
+        assert!(Recipients::parse(&key.to_public().to_string()).unwrap().encrypts());
         let error = Recipients::parse(key.to_string().expose_secret()).unwrap_err();
-        assert!(
-            error.starts_with("key 1 is not") && !error.contains("SECRET"),
-            "{error}"
-        );
+        assert!(error.starts_with("key 1 is not") && !error.contains("SECRET"), "{error}");
     }
 }

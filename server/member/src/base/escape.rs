@@ -77,38 +77,17 @@ mod tests {
 
     #[test]
     fn ordinary_words_get_no_quotes() {
-        for word in [
-            "/var/lib/kelson",
-            "a=https://a:2380,b=https://b:2380",
-            "me@host",
-            "5%",
-        ] {
+        for word in ["/var/lib/kelson", "a=https://a:2380,b=https://b:2380", "me@host", "5%"] {
             assert_eq!(shell_word(word), word);
         }
     }
 
     #[test]
     fn a_shell_reads_each_word_back() {
-        for word in [
-            "",
-            "a b",
-            "it's $HOME",
-            "{a,b}",
-            "a=~",
-            "*",
-            "\\\"\n",
-            "#^!`",
-            "caf\u{e9}",
-        ] {
+        for word in ["", "a b", "it's $HOME", "{a,b}", "a=~", "*", "\\\"\n", "#^!`", "caf\u{e9}"] {
             let script = format!("printf '<%s>' first {}", shell_word(word));
-            let output = std::process::Command::new("sh")
-                .args(["-c", &script])
-                .output()
-                .unwrap();
-            assert_eq!(
-                String::from_utf8_lossy(&output.stdout),
-                format!("<first><{word}>")
-            );
+            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), format!("<first><{word}>"));
         }
         assert_eq!(shell_word("a\0b"), "ab");
     }

@@ -17,18 +17,12 @@ pub struct InputFile {
 impl InputFile {
     /// Wraps a file that is not encrypted.
     pub fn plain(file: File) -> Self {
-        Self {
-            file,
-            keystream: None,
-        }
+        Self { file, keystream: None }
     }
 
     /// Creates a file without a name in `directory`.
     pub fn temporary(directory: &Path, is_encrypted: bool) -> io::Result<Self> {
-        Ok(Self {
-            file: tempfile::tempfile_in(directory)?,
-            keystream: is_encrypted.then(Keystream::random),
-        })
+        Ok(Self { file: tempfile::tempfile_in(directory)?, keystream: is_encrypted.then(Keystream::random) })
     }
 
     /// Returns a disk on which `name` has the plain content.

@@ -41,12 +41,7 @@ kill -KILL $tree
 /// snapshot, is not meant for it.
 pub(super) fn run(command: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
     let has_terminal = std::fs::File::open("/dev/tty").is_ok_and(is_in_foreground);
-    run_within(
-        platform(),
-        command,
-        bytes_max,
-        if has_terminal { Duration::MAX } else { TIMEOUT },
-    )
+    run_within(platform(), command, bytes_max, if has_terminal { Duration::MAX } else { TIMEOUT })
 }
 
 /// Whether `file` is a terminal that this process may read. One in the background would be stopped.
@@ -69,23 +64,14 @@ fn run_within(
     };
     let supervise = || {
         // In a group of its own, it outlives Ctrl-C.
-        let mut watchdog = shell(&format!(
-            "children() {{ {}; }}{WATCHDOG}",
-            platform.list_children_command()
-        ));
-        watchdog
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
+        let mut watchdog =
+            shell(&format!("children() {{ {}; }}{WATCHDOG}", platform.list_children_command()));
+        watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let spawned = watchdog.process_group(0).spawn();
         let mut watchdog =
             spawned.map_err(|error| io::Error::other(format!("cannot run /bin/sh: {error}")))?;
         let mut orders = watchdog.stdin.take().expect("the input is piped");
-        let input = if is_in_foreground(io::stdin()) {
-            Stdio::inherit()
-        } else {
-            Stdio::null()
-        };
+        let input = if is_in_foreground(io::stdin()) { Stdio::inherit() } else { Stdio::null() };
         let mut child = spawn_reporting(shell(command), input, &orders)?;
         let result = collect(&mut child, bytes_max, limit);
         if child.try_wait()?.is_some() {
@@ -111,10 +97,7 @@ fn spawn_reporting(mut command: Command, input: Stdio, orders: &ChildStdin) -> i
 
 /// Reads the output of `child` until it exits. A daemon that it has started may keep the pipe open for
 /// longer.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "it waits for another process, off the runtime"
-)]
+#[expect(clippy::disallowed_methods, reason = "it waits for another process, off the runtime")]
 fn collect(child: &mut Child, bytes_max: u64, limit: Duration) -> io::Result<Vec<u8>> {
     let (began, mut text) = (Instant::now(), Vec::new());
     let output = child.stdout.take().expect("the output is piped");
@@ -133,9 +116,7 @@ fn collect(child: &mut Child, bytes_max: u64, limit: Duration) -> io::Result<Vec
             _ => return Ok(text),
         }
     }
-    Err(io::Error::other(format!(
-        "the command did not finish in {limit:?}"
-    )))
+    Err(io::Error::other(format!("the command did not finish in {limit:?}")))
 }
 
 #[cfg(test)]
@@ -148,10 +129,7 @@ mod tests {
         assert_eq!(run("echo key > /dev/stdout", 9).unwrap(), b"key\n");
         assert_eq!(run("sleep 2 2>&- & echo key", 9).unwrap(), b"key\n");
         assert_eq!(run("yes", 9).unwrap().len(), 10);
-        assert_eq!(
-            run("echo key; exit 3", 9).unwrap_err(),
-            "the command failed (exit status: 3)"
-        );
+        assert_eq!(run("echo key; exit 3", 9).unwrap_err(), "the command failed (exit status: 3)");
     }
 
     #[test]
@@ -170,10 +148,7 @@ mod tests {
     /// The shell runs its trap only after the pipeline has ended, so the trap shows that `sleep` was found.
     fn assert_ends_descendants(platform: &dyn Platform) {
         let cleaned = tempfile::NamedTempFile::new().unwrap();
-        let command = format!(
-            "trap 'echo yes > {}' TERM; sleep 600 | cat",
-            cleaned.path().display()
-        );
+        let command = format!("trap 'echo yes > {}' TERM; sleep 600 | cat", cleaned.path().display());
         let late = run_within(platform, &command, 9, Duration::from_millis(100));
         assert_eq!(std::fs::read(&cleaned).unwrap(), b"yes\n");
         assert_eq!(late.unwrap_err(), "the command did not finish in 100ms");

@@ -133,10 +133,7 @@ mod tests {
             ("café/日本/🦀/e\u{301}".as_bytes(), "café/日本/🦀/e\u{301}"),
             (br"\xc3\xa9", r"\\xc3\\xa9"),
             (b"\\\xc3\xa9\xc3", r"\\é\xc3"),
-            (
-                "\u{85}\u{202e}\u{a0}\n".as_bytes(),
-                r"\xc2\x85\xe2\x80\xae\xc2\xa0\x0a",
-            ),
+            ("\u{85}\u{202e}\u{a0}\n".as_bytes(), r"\xc2\x85\xe2\x80\xae\xc2\xa0\x0a"),
         ] {
             assert_eq!(readable(&escape(bytes)), shown);
             assert_eq!(unescape(shown).as_deref(), Some(bytes));

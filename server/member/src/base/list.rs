@@ -10,11 +10,7 @@ pub fn with_commas(list: &str) -> Cow<'_, str> {
     }
     let is_padding = |character: char| character == ',' || character.is_whitespace();
     let lines = list.split(['\n', '\r']).map(|line| line.trim_matches(is_padding));
-    lines
-        .filter(|line| !line.is_empty())
-        .collect::<Vec<_>>()
-        .join(",")
-        .into()
+    lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join(",").into()
 }
 
 #[cfg(test)]

@@ -13,9 +13,7 @@ pub fn advice_lines(remedy: &str, link: Option<&str>) -> Vec<String> {
 fn advice_lines_at(manual_url: &str, remedy: &str, link: Option<&str>) -> Vec<String> {
     let link = link.filter(|link| !remedy.contains(link));
     let lines = std::iter::once(remedy.to_owned()).chain(link.map(|link| format!("See {link}")));
-    lines
-        .map(|line| line.replace(" docs/", &format!(" {manual_url}docs/")))
-        .collect()
+    lines.map(|line| line.replace(" docs/", &format!(" {manual_url}docs/"))).collect()
 }
 
 #[cfg(test)]

@@ -70,10 +70,7 @@ impl Block {
 
     /// Returns the error that this block cannot be used because of `cause`.
     pub(crate) fn error(&self, cause: impl fmt::Display) -> Error {
-        Error {
-            line: self.line,
-            cause: format!("the block {:?}: {cause}", self.label),
-        }
+        Error { line: self.line, cause: format!("the block {:?}: {cause}", self.label) }
     }
 }
 
@@ -86,21 +83,12 @@ pub fn read(file: &[u8]) -> Result<Vec<Block>, Error> {
 /// that may hide one is an error too. In other files the same text is harmless, such as a CA whose markers
 /// were commented out.
 pub(crate) fn read_strictly(file: &[u8]) -> Result<Vec<Block>, Error> {
-    Reader {
-        rest: file,
-        line: 1,
-        is_strict: true,
-    }
-    .collect()
+    Reader { rest: file, line: 1, is_strict: true }.collect()
 }
 
 /// Returns the blocks of `file`. After an error it continues on the next line.
 pub(crate) fn blocks(file: &[u8]) -> impl Iterator<Item = Result<Block, Error>> {
-    Reader {
-        rest: file,
-        line: 1,
-        is_strict: false,
-    }
+    Reader { rest: file, line: 1, is_strict: false }
 }
 
 struct Reader<'a> {
@@ -179,20 +167,9 @@ impl<'a> Reader<'a> {
         while let Some(header) = lines.next_if(|line| line.contains(&b':')) {
             is_encrypted |= find(header, b"ENCRYPTED").is_some();
         }
-        let content: Vec<u8> = lines
-            .flatten()
-            .copied()
-            .filter(|byte| !byte.is_ascii_whitespace())
-            .collect();
-        let der = STANDARD
-            .decode(content)
-            .map_err(|_| "the block is not valid base64")?;
-        Ok(Block {
-            label,
-            der,
-            is_encrypted,
-            line,
-        })
+        let content: Vec<u8> = lines.flatten().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
+        let der = STANDARD.decode(content).map_err(|_| "the block is not valid base64")?;
+        Ok(Block { label, der, is_encrypted, line })
     }
 
     /// Reads the rest of a marker: a space, the label and five dashes.
@@ -299,34 +276,19 @@ mod tests {
 
     #[test]
     fn text_that_may_hide_a_list_is_refused_only_among_lists() {
-        for text in [
-            format!("MI{}", "A".repeat(62)),
-            format!("# comment{}", ONE.replace('\n', "")),
-        ] {
+        for text in [format!("MI{}", "A".repeat(62)), format!("# comment{}", ONE.replace('\n', ""))] {
             let file = format!("{ONE}\n{text}\n");
             assert_eq!(count(&file), Ok(1));
-            assert!(
-                read_strictly(file.as_bytes()).is_err_and(|error| error.line == 4),
-                "{text}"
-            );
+            assert!(read_strictly(file.as_bytes()).is_err_and(|error| error.line == 4), "{text}");
         }
     }
 
     #[test]
     fn labels_are_those_that_go_takes() {
         let kind = |label| read(ONE.replace("X509 CRL", label).as_bytes()).unwrap()[0].kind();
-        assert_eq!(
-            ["PRIVATE KEY", "ECDSA PRIVATE KEY"].map(kind),
-            [Kind::PrivateKey; 2]
-        );
-        assert_eq!(
-            ["CERTIFICATE", "X509 CERTIFICATE"].map(kind),
-            [Kind::Certificate; 2]
-        );
-        assert_eq!(
-            ["EC PARAMETERS", "CERTIFICATE REQUEST"].map(kind),
-            [Kind::Other; 2]
-        );
+        assert_eq!(["PRIVATE KEY", "ECDSA PRIVATE KEY"].map(kind), [Kind::PrivateKey; 2]);
+        assert_eq!(["CERTIFICATE", "X509 CERTIFICATE"].map(kind), [Kind::Certificate; 2]);
+        assert_eq!(["EC PARAMETERS", "CERTIFICATE REQUEST"].map(kind), [Kind::Other; 2]);
         assert_eq!(kind("CA"), Kind::Unknown);
     }
 }

@@ -205,9 +205,7 @@ mod tests {
         let tables = page.split("\n\n").filter(|block| block.starts_with("| `kind` |"));
         let rows = tables.flat_map(|table| table.lines().skip(2));
         let first_cells = rows.map(|row| row.split('|').nth(1).unwrap());
-        let mut listed: Vec<_> = first_cells
-            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
-            .collect();
+        let mut listed: Vec<_> = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
         let mut known: Vec<_> = ProblemKind::ALL.iter().map(|kind| kind.name()).collect();
         listed.sort_unstable();
         known.sort_unstable();

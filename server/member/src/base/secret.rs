@@ -16,9 +16,7 @@ pub(crate) fn read(flag: &str, path: &Path, bytes_max: u64) -> Result<Vec<u8>, S
     check_path(flag, &path.to_string_lossy())?;
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
-    let read = read
-        .map_err(|error| error.to_string())
-        .and_then(|_| contents(&bytes, bytes_max));
+    let read = read.map_err(|error| error.to_string()).and_then(|_| contents(&bytes, bytes_max));
     read.map_err(|why| unusable(flag, path, &why))
 }
 
@@ -38,9 +36,7 @@ pub(crate) fn contents(bytes: &[u8], bytes_max: u64) -> Result<Vec<u8>, String> 
 
 /// Returns a password without what a file adds to it: a byte order mark and final line breaks.
 pub fn bare(text: &str) -> &str {
-    text.strip_prefix(BOM)
-        .unwrap_or(text)
-        .trim_end_matches(['\r', '\n'])
+    text.strip_prefix(BOM).unwrap_or(text).trim_end_matches(['\r', '\n'])
 }
 
 /// Fails if `flag` takes the path of a key or a password, and `value` names no file and may be that secret
@@ -49,9 +45,7 @@ pub fn check_path(flag: &str, value: &str) -> Result<(), String> {
     let secret = match flag.strip_suffix("-file").unwrap_or(flag) {
         "auth-root-password" if !value.is_empty() => "password",
         "auth-token" => {
-            let key = value
-                .split(',')
-                .find_map(|option| option.strip_prefix("priv-key="));
+            let key = value.split(',').find_map(|option| option.strip_prefix("priv-key="));
             return check_path("auth-token's priv-key", key.unwrap_or_default());
         }
         name if (name.ends_with("key") || name == "identity") && value.lines().any(is_key) => "key",
@@ -67,17 +61,11 @@ pub fn check_path(flag: &str, value: &str) -> Result<(), String> {
 
 /// Whether `line` is a key of encryption at rest, or is part of a private key of age or in PEM.
 pub(crate) fn is_key(line: &str) -> bool {
-    let word = bare(line)
-        .split_whitespace()
-        .next()
-        .unwrap_or_default()
-        .as_bytes();
+    let word = bare(line).split_whitespace().next().unwrap_or_default().as_bytes();
     let is_base64 = STANDARD.decode(word).is_ok_and(|key| key.len() == KEY_BYTES);
     let is_hex = word.len() == 2 * KEY_BYTES && word.iter().all(u8::is_ascii_hexdigit);
     // The last is how PEM begins in base64, as in a Secret of Kubernetes.
     is_base64
         || is_hex
-        || ["AGE-SECRET-KEY-", "PRIVATE KEY-----", "LS0tLS1CRUdJTi"]
-            .iter()
-            .any(|mark| line.contains(mark))
+        || ["AGE-SECRET-KEY-", "PRIVATE KEY-----", "LS0tLS1CRUdJTi"].iter().any(|mark| line.contains(mark))
 }

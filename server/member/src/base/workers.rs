@@ -59,10 +59,7 @@ impl Pool {
     /// Returns the runtime of the worker with the fewest tasks placed on it, or `None` if there are no
     /// workers. A task counts for as long as it holds the result.
     pub(crate) fn place(&self) -> Option<Arc<Handle>> {
-        self.0
-            .iter()
-            .min_by_key(|worker| Arc::strong_count(worker))
-            .cloned()
+        self.0.iter().min_by_key(|worker| Arc::strong_count(worker)).cloned()
     }
 }
 
@@ -75,21 +72,19 @@ impl Workers {
             let (stopped, token) = (stopped.clone(), running.token());
             let (started, handle) = std::sync::mpsc::sync_channel(1);
             // The thread builds its runtime, because one cannot be dropped here if the thread does not start.
-            std::thread::Builder::new()
-                .name("kelson-worker".into())
-                .spawn(move || {
-                    match Builder::new_current_thread().enable_all().build() {
-                        Ok(runtime) => {
-                            runtime.spawn(Relay::default());
-                            let _ = started.send(Ok(Arc::new(runtime.handle().clone())));
-                            runtime.block_on(stopped.cancelled());
-                            // What still runs on its blocking pool is reading for clients that are gone.
-                            runtime.shutdown_background();
-                        }
-                        Err(error) => drop(started.send(Err(error))),
+            std::thread::Builder::new().name("kelson-worker".into()).spawn(move || {
+                match Builder::new_current_thread().enable_all().build() {
+                    Ok(runtime) => {
+                        runtime.spawn(Relay::default());
+                        let _ = started.send(Ok(Arc::new(runtime.handle().clone())));
+                        runtime.block_on(stopped.cancelled());
+                        // What still runs on its blocking pool is reading for clients that are gone.
+                        runtime.shutdown_background();
                     }
-                    drop(token);
-                })?;
+                    Err(error) => drop(started.send(Err(error))),
+                }
+                drop(token);
+            })?;
             handle.recv().map_err(io::Error::other)?
         };
         let pool = Pool((0..count).map(start_one).collect::<io::Result<_>>()?);
@@ -98,12 +93,7 @@ impl Workers {
         if count > 0 {
             relay.spawn(Relay::default());
         }
-        Ok(Self {
-            pool,
-            stop,
-            running,
-            _relay: relay,
-        })
+        Ok(Self { pool, stop, running, _relay: relay })
     }
 
     /// Returns the handle for placing tasks.

@@ -32,17 +32,11 @@ pub fn write_behind<T>(
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("kelson-output".to_owned());
         let thread = thread.spawn_scoped(scope, write)?;
-        let mut buffers = Buffers {
-            current: Vec::new(),
-            full,
-            empty,
-        };
+        let mut buffers = Buffers { current: Vec::new(), full, empty };
         let result = produce(&mut buffers);
         let flushed = buffers.flush();
         drop(buffers);
-        let written = thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let written = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         written.and(flushed).map(|()| result)
     })
 }

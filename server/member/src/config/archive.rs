@@ -74,9 +74,7 @@ impl ArchiveSettings {
 
 /// Parses a duration as Go does, which may begin with whole days: `7d`, `1d12h` or `90m`.
 pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
-    let period = go_value::parse_duration(text)
-        .ok()
-        .filter(|_| !text.starts_with(['-', '+']));
+    let period = go_value::parse_duration(text).ok().filter(|_| !text.starts_with(['-', '+']));
     period
         .map(|period| period.length())
         .ok_or_else(|| "expected a duration such as 7d, 36h or 10m".to_owned())
@@ -139,16 +137,12 @@ impl Provider {
             ),
         };
         if bucket.contains(['@', '?']) || rest.contains(['@', '?']) {
-            return Err(format!(
-                "it cannot have credentials or options; set {variables} and so on"
-            ));
+            return Err(format!("it cannot have credentials or options; set {variables} and so on"));
         }
         // No container has a dot in its name, so that is the host name of an account.
         let signs: &[u8] = if self == Self::Azure { b"-" } else { b"-._" };
         if bucket.is_empty()
-            || !bucket
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte))
+            || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte))
         {
             return Err(format!("expected {expectation}"));
         }
@@ -163,11 +157,7 @@ impl Provider {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     /// A path in a bucket, without a slash at either end. It may be empty.
-    Bucket {
-        provider: Provider,
-        bucket: String,
-        path: String,
-    },
+    Bucket { provider: Provider, bucket: String, path: String },
     /// An absolute path.
     Directory(PathBuf),
 }
@@ -180,18 +170,11 @@ impl Location {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let path = path.trim_end_matches('/');
-        let location = match Provider::ALL
-            .into_iter()
-            .find(|provider| provider.scheme() == scheme)
-        {
+        let location = match Provider::ALL.into_iter().find(|provider| provider.scheme() == scheme) {
             Some(provider) => {
                 provider.check(host, path)?;
                 let (bucket, path) = (host.to_owned(), path.to_owned());
-                Self::Bucket {
-                    provider,
-                    bucket,
-                    path,
-                }
+                Self::Bucket { provider, bucket, path }
             }
             None if scheme != "file" => {
                 return refuse(
@@ -222,11 +205,7 @@ impl Location {
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Bucket {
-                provider,
-                bucket,
-                path,
-            } => write!(f, "{}://{bucket}/{path}", provider.scheme()),
+            Self::Bucket { provider, bucket, path } => write!(f, "{}://{bucket}/{path}", provider.scheme()),
             Self::Directory(path) => write!(f, "file://{}", path.display()),
         }
     }
@@ -239,10 +218,7 @@ mod tests {
     #[test]
     fn periods_may_have_days() {
         let hours = |text| parse_period(text).map(|period| period.as_secs() / 3600);
-        assert_eq!(
-            ["7d", "1d12h", "1.5d", "120m"].map(hours),
-            [Ok(168), Ok(36), Ok(36), Ok(2)]
-        );
+        assert_eq!(["7d", "1d12h", "1.5d", "120m"].map(hours), [Ok(168), Ok(36), Ok(36), Ok(2)]);
         for text in ["", "7", "d", "-1h", "1d-1h", "7days", "1w"] {
             assert!(hours(text).is_err(), "{text}");
         }
@@ -250,12 +226,7 @@ mod tests {
 
     #[test]
     fn a_refused_url_is_not_quoted() {
-        for url in [
-            "s3://bucket/a/b",
-            "az://container/a",
-            "gs://a.example/b",
-            "file:///mnt/an archive",
-        ] {
+        for url in ["s3://bucket/a/b", "az://container/a", "gs://a.example/b", "file:///mnt/an archive"] {
             assert_eq!(Location::parse(&format!("{url}/")).unwrap().to_string(), url);
         }
         for url in [

@@ -69,14 +69,8 @@ impl AuthSettings {
         let cost = u32::try_from(values.uint("bcrypt-cost")).ok();
         Ok(Self {
             token,
-            token_ttl: if ttl.is_zero() {
-                TTL_DEFAULT
-            } else {
-                ttl.min(TTL_MAX)
-            },
-            bcrypt_cost: cost
-                .filter(|cost| (4..=31).contains(cost))
-                .unwrap_or(BCRYPT_COST_DEFAULT),
+            token_ttl: if ttl.is_zero() { TTL_DEFAULT } else { ttl.min(TTL_MAX) },
+            bcrypt_cost: cost.filter(|cost| (4..=31).contains(cost)).unwrap_or(BCRYPT_COST_DEFAULT),
             uses_common_name: values.bool("client-cert-auth"),
             audit_log: match values.text("audit-log").as_str() {
                 "" => None,
@@ -128,11 +122,8 @@ mod tests {
         let parse = |text| token(text, Duration::from_secs(7));
         assert_eq!(parse("simple"), Ok((TokenKind::Simple, Duration::from_secs(7))));
         assert_eq!(parse("").unwrap().0, TokenKind::None);
-        let jwt = TokenKind::Jwt {
-            sign_method: "RS256".into(),
-            public_key: None,
-            private_key: Some("k".into()),
-        };
+        let jwt =
+            TokenKind::Jwt { sign_method: "RS256".into(), public_key: None, private_key: Some("k".into()) };
         assert_eq!(
             parse("jwt,sign-method=RS256,priv-key=k,pub-key=,ttl=10m,other=1"),
             Ok((jwt, Duration::from_secs(600)))

@@ -57,9 +57,7 @@ impl Bootstrap {
         let by_name = parse(&cluster.initial_cluster)
             .map_err(|cause| format!("error setting up initial cluster: {cause}"))?;
         if by_name.is_empty() {
-            return Err("initial cluster unset and no discovery endpoints found"
-                .to_owned()
-                .into());
+            return Err("initial cluster unset and no discovery endpoints found".to_owned().into());
         }
         let own = by_name.get(name).ok_or_else(|| {
             format!("couldn't find local name {name:?} in the initial cluster configuration")
@@ -95,17 +93,12 @@ fn parse(text: &str) -> Result<UrlsByName, String> {
         })?;
         by_name.entry(name.trim().to_owned()).or_default().push(url);
     }
-    by_name
-        .into_iter()
-        .map(|(name, urls)| Ok((name, Url::parse_list(&urls.join(","))?)))
-        .collect()
+    by_name.into_iter().map(|(name, urls)| Ok((name, Url::parse_list(&urls.join(","))?))).collect()
 }
 
 fn render(by_name: &UrlsByName) -> String {
-    let pairs: Vec<String> = by_name
-        .iter()
-        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
-        .collect();
+    let pairs: Vec<String> =
+        by_name.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}"))).collect();
     pairs.join(",")
 }
 
@@ -133,10 +126,7 @@ fn difference(name: &str, in_cluster: &[Url], advertised: &[Url]) -> String {
         let pairs: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
         pairs.join(",")
     };
-    let missing: Vec<&Url> = in_cluster
-        .iter()
-        .filter(|url| !advertised.contains(url))
-        .collect();
+    let missing: Vec<&Url> = in_cluster.iter().filter(|url| !advertised.contains(url)).collect();
     if !missing.is_empty() {
         return format!(
             "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}",
@@ -144,11 +134,8 @@ fn difference(name: &str, in_cluster: &[Url], advertised: &[Url]) -> String {
             urls::join(advertised)
         );
     }
-    let missing: Vec<&str> = advertised
-        .iter()
-        .filter(|url| !in_cluster.contains(url))
-        .map(Url::as_str)
-        .collect();
+    let missing: Vec<&str> =
+        advertised.iter().filter(|url| !in_cluster.contains(url)).map(Url::as_str).collect();
     format!(
         "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
         missing.join(","),
@@ -187,10 +174,8 @@ mod tests {
 
     #[test]
     fn all_members_compute_the_same_cluster_whatever_the_order() {
-        let a = settings(
-            "a=http://127.0.0.1:1,b=http://127.0.0.1:2,b=http://127.0.0.1:3",
-            "http://127.0.0.1:1",
-        );
+        let a =
+            settings("a=http://127.0.0.1:1,b=http://127.0.0.1:2,b=http://127.0.0.1:3", "http://127.0.0.1:1");
         let b = settings(
             "b=http://127.0.0.1:3,b=http://127.0.0.1:2,a=http://127.0.0.1:1",
             "http://127.0.0.1:2,http://127.0.0.1:3",
@@ -204,11 +189,7 @@ mod tests {
     #[test]
     fn contradictions_are_refused_in_etcds_words() {
         for (cluster, advertised, message) in [
-            (
-                "",
-                "http://127.0.0.1:1",
-                "initial cluster unset and no discovery endpoints found",
-            ),
+            ("", "http://127.0.0.1:1", "initial cluster unset and no discovery endpoints found"),
             (
                 "b=http://127.0.0.1:1",
                 "http://127.0.0.1:1",

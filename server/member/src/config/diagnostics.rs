@@ -84,10 +84,7 @@ impl Note {
                 "recognized and used environment variable"
             ),
             Self::VariableUnknown { name } => {
-                warn!(
-                    "environment-variable" = name.as_str(),
-                    "unrecognized environment variable"
-                );
+                warn!("environment-variable" = name.as_str(), "unrecognized environment variable");
             }
             Self::FileSettingUsed { key, value } => info!(
                 key = key.as_str(),
@@ -101,18 +98,11 @@ impl Note {
                 warn!(setting = setting.as_str(), reason, "setting has no effect");
             }
             Self::Renamed { former, present } => {
-                warn!(
-                    flag = former.as_str(),
-                    use_instead = present.as_str(),
-                    "deprecated flag"
-                );
+                warn!(flag = former.as_str(), use_instead = present.as_str(), "deprecated flag");
             }
             Self::NameIsDefault => warn!(name = "default", "'name' was left at its default"),
             Self::DataDirDefaulted { data_dir } => {
-                warn!(
-                    "data-dir" = data_dir.as_str(),
-                    "'data-dir' was empty; using default"
-                );
+                warn!("data-dir" = data_dir.as_str(), "'data-dir' was empty; using default");
             }
             Self::CertificateUnused { kind, url } => warn!(
                 kind,

@@ -49,9 +49,7 @@ pub(crate) struct Service {
 impl fmt::Debug for Service {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut service = formatter.debug_struct("Service");
-        service
-            .field("endpoints", &self.endpoints)
-            .finish_non_exhaustive()
+        service.field("endpoints", &self.endpoints).finish_non_exhaustive()
     }
 }
 
@@ -62,24 +60,13 @@ impl Discovery {
         config: &mut Config,
         notes: &mut Vec<Note>,
     ) -> Result<Option<Self>, String> {
-        let [initial, domain, endpoints, token] = [
-            "initial-cluster",
-            "discovery-srv",
-            "discovery-endpoints",
-            "discovery-token",
-        ]
-        .map(|name| values.text(name));
-        if [&initial, &domain, &endpoints]
-            .iter()
-            .filter(|text| !text.is_empty())
-            .count()
-            > 1
-        {
-            return Err(
-                "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
+        let [initial, domain, endpoints, token] =
+            ["initial-cluster", "discovery-srv", "discovery-endpoints", "discovery-token"]
+                .map(|name| values.text(name));
+        if [&initial, &domain, &endpoints].iter().filter(|text| !text.is_empty()).count() > 1 {
+            return Err("multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
                         \"discovery-endpoints\" or \"discovery-srv\""
-                    .to_owned(),
-            );
+                .to_owned());
         }
         if token.is_empty() != endpoints.is_empty() {
             return Err("both --discovery-token and --discovery-endpoints must be set".to_owned());
@@ -98,8 +85,7 @@ impl Discovery {
         let peer = &mut config.security.peer;
         let is_restricted = !peer.allowed_cns.is_empty() || !peer.allowed_hostnames.is_empty();
         if peer.trusted_ca_file.is_none() && !peer.self_signed && !is_restricted {
-            peer.allowed_hostnames
-                .push(domain.trim_end_matches('.').to_owned());
+            peer.allowed_hostnames.push(domain.trim_end_matches('.').to_owned());
         }
         let name = values.text("discovery-srv-name");
         let suffix = if name.is_empty() { name } else { format!("-{name}") };
@@ -109,11 +95,7 @@ impl Discovery {
 
 impl Service {
     fn of(values: &Values, endpoints: &str) -> Result<Self, String> {
-        let path = |name| {
-            Some(values.text(name))
-                .filter(|path| !path.is_empty())
-                .map(PathBuf::from)
-        };
+        let path = |name| Some(values.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
         let tls = TlsSettings {
             key_pair: match (path("discovery-cert"), path("discovery-key")) {
                 (Some(certificate), Some(key)) => Some(KeyPairFiles { certificate, key }),

@@ -30,13 +30,7 @@ const fn gate(
     former_flag: &'static str,
     without_effect: Option<&'static str>,
 ) -> Gate {
-    Gate {
-        name,
-        stage,
-        default: matches!(stage, Stage::Beta),
-        without_effect,
-        former_flag,
-    }
+    Gate { name, stage, default: matches!(stage, Stage::Beta), without_effect, former_flag }
 }
 
 /// All gates of etcd 3.7, by name.
@@ -60,22 +54,14 @@ pub const GATES: &[Gate] = &[
         Some("members compare state hashes every second from startup, and every read verifies checksums"),
     ),
     // Off in etcd. Here a lease that is renewed within the interval costs nothing.
-    Gate {
-        default: true,
-        ..gate("LeaseCheckpoint", Stage::Alpha, "enable-lease-checkpoint", None)
-    },
+    Gate { default: true, ..gate("LeaseCheckpoint", Stage::Alpha, "enable-lease-checkpoint", None) },
     gate(
         "LeaseCheckpointPersist",
         Stage::Alpha,
         "enable-lease-checkpoint-persist",
         Some("lease checkpoints are always persisted"),
     ),
-    gate(
-        "PriorityRequest",
-        Stage::Alpha,
-        "",
-        Some("requests are queued fairly by client; see --fairness"),
-    ),
+    gate("PriorityRequest", Stage::Alpha, "", Some("requests are queued fairly by client; see --fairness")),
     gate("SetMemberLocalAddr", Stage::Alpha, "set-member-localaddr", None),
     gate(
         "StopGRPCServiceOnDefrag",
@@ -99,9 +85,7 @@ pub struct FeatureGates {
 
 impl Default for FeatureGates {
     fn default() -> Self {
-        Self {
-            values: GATES.iter().map(|gate| gate.default).collect(),
-        }
+        Self { values: GATES.iter().map(|gate| gate.default).collect() }
     }
 }
 
@@ -111,11 +95,7 @@ impl FeatureGates {
         let mut gates = Self::default();
         let mut explicit = vec![false; GATES.len()];
         let mut stages = Vec::new();
-        for setting in text
-            .split(',')
-            .map(str::trim)
-            .filter(|setting| !setting.is_empty())
-        {
+        for setting in text.split(',').map(str::trim).filter(|setting| !setting.is_empty()) {
             let (name, value) = setting
                 .split_once('=')
                 .map(|(name, value)| (name.trim(), value.trim()))

@@ -53,9 +53,7 @@ impl AllowList {
     /// Parses a comma-separated list.
     pub fn parse(text: &str) -> Self {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-        Self {
-            names: names.map(str::to_owned).collect(),
-        }
+        Self { names: names.map(str::to_owned).collect() }
     }
 
     /// Whether the list has no entry.

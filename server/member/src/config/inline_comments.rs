@@ -13,10 +13,7 @@ const SHELL_COMMAND: &str = "ETCD_ENCRYPTION_KEY_COMMAND";
 /// Logs a warning for each such variable in `environment` that a member reads. It omits the value, which may
 /// be a secret.
 pub fn warn(environment: &[(String, String)]) {
-    for (name, _) in environment
-        .iter()
-        .filter(|(name, value)| has_comment(name, value))
-    {
+    for (name, _) in environment.iter().filter(|(name, value)| has_comment(name, value)) {
         tracing::warn!(
             "environment-variable" = name.as_str(),
             "the value seems to end with a comment, which is used as a part of it; a comment needs a line of its own; if the \

@@ -35,11 +35,7 @@ impl LogRotation {
         let (mut size, mut days, mut files, mut local_time, mut compress) = (0, 0, 0, false, false);
         for (key, value) in object.unwrap_or_default() {
             let invalid = |kind| format!("invalid log rotation config: {key} must be {kind}, not {value}");
-            let number = || {
-                value
-                    .as_u64()
-                    .ok_or_else(|| invalid("a whole number that is not negative"))
-            };
+            let number = || value.as_u64().ok_or_else(|| invalid("a whole number that is not negative"));
             let switch = || value.as_bool().ok_or_else(|| invalid("true or false"));
             match key.to_ascii_lowercase().as_str() {
                 _ if value.is_null() => {}
@@ -76,9 +72,7 @@ pub(super) fn rotation(
     if !values.bool("enable-log-rotation") {
         return Ok(None);
     }
-    let files = outputs
-        .iter()
-        .filter(|output| matches!(output, LogOutput::File(_)));
+    let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_)));
     match files.count() {
         1 => LogRotation::parse(&values.text("log-rotation-config-json"), notes).map(Some),
         0 if outputs.len() > 1 => {
@@ -88,9 +82,10 @@ pub(super) fn rotation(
             });
             Ok(None)
         }
-        _ => Err(
-            "--log-outputs requires a single file path when --log-rotate-config-json is defined".to_owned(),
-        ),
+        _ => {
+            Err("--log-outputs requires a single file path when --log-rotate-config-json is defined"
+                .to_owned())
+        }
     }
 }
 
@@ -116,9 +111,7 @@ pub(super) fn settings(values: &Values, notes: &mut Vec<Note>) -> Result<LogSett
         "json" | "" => LogFormat::Json,
         "console" => LogFormat::Console,
         other => {
-            return Err(format!(
-                "unknown log format: {other}, supported values json, console"
-            ));
+            return Err(format!("unknown log format: {other}, supported values json, console"));
         }
     };
     let named = values.text("log-outputs");
@@ -144,9 +137,5 @@ pub(super) fn settings(values: &Values, notes: &mut Vec<Note>) -> Result<LogSett
             outputs.push(output);
         }
     }
-    Ok(LogSettings {
-        level,
-        format,
-        outputs,
-    })
+    Ok(LogSettings { level, format, outputs })
 }

@@ -158,9 +158,7 @@ impl Config {
         default_host: impl FnOnce() -> Option<IpAddr>,
     ) -> Result<(Self, Vec<Note>), Ending> {
         if let Some(command @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
-            return Err(Ending::Invalid(format!(
-                "the command {command} is not served by this server"
-            )));
+            return Err(Ending::Invalid(format!("the command {command} is not served by this server")));
         }
         let mut values = Values::read(arguments, environment)?;
         let mut notes = values.take_notes();
@@ -171,17 +169,12 @@ impl Config {
 
     /// Returns the descriptors that the settings add to the reserve for the member's own files.
     pub fn extra_descriptors(&self) -> u64 {
-        self.max_wals
-            .saturating_add((self.worker_threads * crate::base::workers::DESCRIPTORS_EACH) as u64)
+        self.max_wals.saturating_add((self.worker_threads * crate::base::workers::DESCRIPTORS_EACH) as u64)
     }
 
     /// The disk that `--unsafe-no-fsync` and `--reclaim-space` select.
     pub(crate) fn disk(&self) -> RealDisk {
-        let disk = if self.unsafe_no_fsync {
-            RealDisk::without_sync()
-        } else {
-            RealDisk::new()
-        };
+        let disk = if self.unsafe_no_fsync { RealDisk::without_sync() } else { RealDisk::new() };
         disk.with_hole_punching(self.reclaim_space)
     }
 }
@@ -304,11 +297,7 @@ pub struct LogSettings {
 
 impl Default for LogSettings {
     fn default() -> Self {
-        Self {
-            level: LogLevel::Info,
-            format: LogFormat::Json,
-            outputs: vec![LogOutput::Stderr],
-        }
+        Self { level: LogLevel::Info, format: LogFormat::Json, outputs: vec![LogOutput::Stderr] }
     }
 }
 

@@ -56,11 +56,7 @@ impl SelfAdd {
         } else if seeds.len() > SEEDS_MAX || !seeds.iter().all(Url::is_tls) {
             "--self-add-seeds takes at most 64 URLs, all with TLS"
         } else {
-            return Ok(Some(Self {
-                instance,
-                rejoin_delay,
-                seeds,
-            }));
+            return Ok(Some(Self { instance, rejoin_delay, seeds }));
         };
         Err(refusal.to_owned())
     }

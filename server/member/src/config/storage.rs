@@ -39,10 +39,6 @@ impl QuotaSettings {
                 flawed_rules.push(Flaw::new(rules, cause.to_owned()));
             }
         }
-        Ok(Self {
-            compacts_near_quota: values.bool("compact-near-quota"),
-            prefix_rules,
-            flawed_rules,
-        })
+        Ok(Self { compacts_near_quota: values.bool("compact-near-quota"), prefix_rules, flawed_rules })
     }
 }

@@ -7,16 +7,11 @@ fn words(line: &str) -> Vec<String> {
 }
 
 fn pairs(environment: &[(&str, &str)]) -> Vec<(String, String)> {
-    environment
-        .iter()
-        .map(|&(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
+    environment.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 fn read(line: &str, environment: &[(&str, &str)]) -> Result<(Config, Vec<Note>), Ending> {
-    Config::load(&words(line), &pairs(environment), || {
-        Some(IpAddr::from([10, 0, 0, 7]))
-    })
+    Config::load(&words(line), &pairs(environment), || Some(IpAddr::from([10, 0, 0, 7])))
 }
 
 fn loaded(line: &str) -> (Config, Vec<Note>) {
@@ -48,10 +43,7 @@ fn a_request_limit_of_zero_is_refused() {
 fn the_number_of_workers_is_automatic_or_bounded() {
     let workers = |flag| loaded(flag).0.worker_threads;
     assert_eq!(workers(""), crate::base::workers::default_count());
-    assert_eq!(
-        ["--worker-threads=0", "--worker-threads=256"].map(workers),
-        [0, 256]
-    );
+    assert_eq!(["--worker-threads=0", "--worker-threads=256"].map(workers), [0, 256]);
     for wrong in ["257", "-1", "many", ""] {
         assert!(refused(&format!("--worker-threads={wrong}")).contains("auto or a number from 0 to 256"));
     }
@@ -75,10 +67,7 @@ fn defaults_are_etcds() {
     assert_eq!(config.limits.max_concurrent_streams, u32::MAX);
     assert_eq!(config.keepalive.interval, Some(Duration::from_secs(7200)));
     assert_eq!(config.keepalive.timeout, Some(Duration::from_secs(20)));
-    assert_eq!(
-        (config.snapshot_count, config.snapshot_catchup_entries),
-        (10_000, 5_000)
-    );
+    assert_eq!((config.snapshot_count, config.snapshot_catchup_entries), (10_000, 5_000));
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
     assert_eq!(config.log, LogSettings::default());
     assert_eq!(urls::join(&config.listen.client), "http://localhost:2379");
@@ -104,10 +93,7 @@ fn spellings_and_aliases_of_older_releases_are_understood() {
     assert_eq!(config.cluster.quota_backend_bytes, None);
     assert!(!config.cluster.pre_vote);
     assert_eq!(config.keepalive.interval, None);
-    let renamed = notes
-        .iter()
-        .filter(|note| matches!(note, Note::Renamed { .. }))
-        .count();
+    let renamed = notes.iter().filter(|note| matches!(note, Note::Renamed { .. })).count();
     assert_eq!(renamed, 2);
 }
 
@@ -134,14 +120,8 @@ fn kubeadms_flags_without_tls_are_accepted() {
 fn syntax_errors_name_the_flag() {
     for (line, message) in [
         ("--bogus", "flag provided but not defined: -bogus"),
-        (
-            "--experimental-bogus=1",
-            "flag provided but not defined: -experimental-bogus",
-        ),
-        (
-            "--datadir x",
-            "flag provided but not defined: -datadir (did you mean --data-dir?)",
-        ),
+        ("--experimental-bogus=1", "flag provided but not defined: -experimental-bogus"),
+        ("--datadir x", "flag provided but not defined: -datadir (did you mean --data-dir?)"),
         (
             "--snapshot-count=abc",
             "invalid value \"abc\" for flag -snapshot-count: parse error; expected a whole number that is not negative, such as 10",
@@ -171,16 +151,10 @@ fn syntax_errors_name_the_flag() {
             "invalid value \"Bogus=true\" for flag -feature-gates: unrecognized feature gate: Bogus; expected gates such as LeaseCheckpoint=true",
         ),
     ] {
-        assert_eq!(
-            read(line, &[]).expect_err(line),
-            Ending::Syntax(message.to_owned())
-        );
+        assert_eq!(read(line, &[]).expect_err(line), Ending::Syntax(message.to_owned()));
     }
     assert_eq!(read("--help", &[]).expect_err("help"), Ending::Help);
-    assert_eq!(
-        read("--name x --version", &[]).expect_err("version"),
-        Ending::Version
-    );
+    assert_eq!(read("--name x --version", &[]).expect_err("version"), Ending::Version);
 }
 
 #[test]
@@ -192,18 +166,9 @@ fn contradictions_are_refused_in_etcds_words() {
             "--listen-client-urls http://127.0.0.1:1",
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         ),
-        (
-            "--listen-peer-urls http://example.com:1",
-            "expected IP in URL for binding (http://example.com:1)",
-        ),
-        (
-            "--heartbeat-interval 0",
-            "--heartbeat-interval must be >0 (set to 0ms)",
-        ),
-        (
-            "--election-timeout 0",
-            "--election-timeout must be >0 (set to 0ms)",
-        ),
+        ("--listen-peer-urls http://example.com:1", "expected IP in URL for binding (http://example.com:1)"),
+        ("--heartbeat-interval 0", "--heartbeat-interval must be >0 (set to 0ms)"),
+        ("--election-timeout 0", "--election-timeout must be >0 (set to 0ms)"),
         (
             "--heartbeat-interval 300",
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]",
@@ -242,35 +207,20 @@ fn discovery_tracing_and_self_add_refuse_what_cannot_work() {
     for (line, words) in [
         ("--discovery-token=t", "both --discovery-token and"),
         ("--discovery-endpoints=a:1", "both --discovery-token and"),
-        (
-            "--discovery-token=t --discovery-endpoints=a:1,",
-            "must not contain empty endpoints",
-        ),
-        (
-            "--discovery-srv=a --initial-cluster=a=http://a:1",
-            "multiple discovery or bootstrap flags",
-        ),
-        (
-            "--enable-distributed-tracing --distributed-tracing-sampling-rate=-1",
-            "must be positive",
-        ),
+        ("--discovery-token=t --discovery-endpoints=a:1,", "must not contain empty endpoints"),
+        ("--discovery-srv=a --initial-cluster=a=http://a:1", "multiple discovery or bootstrap flags"),
+        ("--enable-distributed-tracing --distributed-tracing-sampling-rate=-1", "must be positive"),
         (
             "--enable-distributed-tracing --distributed-tracing-sampling-rate=1000001",
             "must be less than 1000000",
         ),
-        (
-            "--enable-distributed-tracing --distributed-tracing-address=https://a:1",
-            "must be host:port",
-        ),
+        ("--enable-distributed-tracing --distributed-tracing-address=https://a:1", "must be host:port"),
         ("--self-add", "needs --self-heal"),
         ("--self-add-instance=a", "needs --self-add"),
         ("--self-add-rejoin-delay=1m", "needs --self-add-instance"),
         ("--self-add-seeds=https://a:1", "needs --self-add"),
         ("--self-add --self-add-seeds=a", "invalid --self-add-seeds"),
-        (
-            &format!("--self-add --self-heal {PEER_TLS}"),
-            "TLS on all --listen-peer-urls",
-        ),
+        (&format!("--self-add --self-heal {PEER_TLS}"), "TLS on all --listen-peer-urls"),
         (
             "--self-add --self-heal --peer-auto-tls --listen-peer-urls=https://127.0.0.1:1",
             "needs --peer-trusted-ca-file",
@@ -283,18 +233,10 @@ fn discovery_tracing_and_self_add_refuse_what_cannot_work() {
 
 #[test]
 fn with_self_heal_a_member_that_is_not_listed_only_joins() {
-    let cluster = |name| {
-        loaded(&format!(
-            "--self-heal --name={name} --initial-cluster=a=http://a:1"
-        ))
-        .0
-        .cluster
-    };
+    let cluster =
+        |name| loaded(&format!("--self-heal --name={name} --initial-cluster=a=http://a:1")).0.cluster;
     assert!(!cluster("a").joins_existing && cluster("b").joins_existing);
-    assert_eq!(
-        cluster("b").initial_cluster,
-        "a=http://a:1,b=http://localhost:2380"
-    );
+    assert_eq!(cluster("b").initial_cluster, "a=http://a:1,b=http://localhost:2380");
 }
 
 #[test]
@@ -303,12 +245,7 @@ fn membership_flags_have_etcds_defaults_and_take_effect() {
         let (config, notes) = loaded(&format!("--name m --data-dir d{flags}"));
         assert_eq!(notes, []);
         let set = config.membership;
-        (
-            set.strict_reconfig_check,
-            set.max_learners,
-            set.force_new_cluster,
-            set.self_heal,
-        )
+        (set.strict_reconfig_check, set.max_learners, set.force_new_cluster, set.self_heal)
     };
     assert_eq!(settings(""), (true, 1, false, false));
     assert_eq!(
@@ -326,14 +263,8 @@ fn retention_is_hours_a_duration_or_revisions() {
         ("--auto-compaction-retention 0", None),
         ("--auto-compaction-retention 0s", None),
         ("--auto-compaction-retention=", None),
-        (
-            "--auto-compaction-retention 2",
-            Some(AutoCompaction::Periodic(2 * hour)),
-        ),
-        (
-            "--auto-compaction-retention 30m",
-            Some(AutoCompaction::Periodic(hour / 2)),
-        ),
+        ("--auto-compaction-retention 2", Some(AutoCompaction::Periodic(2 * hour))),
+        ("--auto-compaction-retention 30m", Some(AutoCompaction::Periodic(hour / 2))),
         (
             "--auto-compaction-mode revision --auto-compaction-retention 1000",
             Some(AutoCompaction::Revisions(1000)),
@@ -342,14 +273,8 @@ fn retention_is_hours_a_duration_or_revisions() {
         assert_eq!(loaded(line).0.cluster.auto_compaction, settings, "{line}");
     }
     for (line, message) in [
-        (
-            "--auto-compaction-retention x",
-            "error parsing CompactionRetention: ",
-        ),
-        (
-            "--auto-compaction-mode weekly",
-            "unknown auto-compaction-mode \"weekly\"",
-        ),
+        ("--auto-compaction-retention x", "error parsing CompactionRetention: "),
+        ("--auto-compaction-mode weekly", "unknown auto-compaction-mode \"weekly\""),
     ] {
         assert!(refused(line).starts_with(message), "{line}: {}", refused(line));
     }
@@ -399,13 +324,8 @@ fn tls_settings_that_change_nothing_are_noted() {
         notes,
         [
             Note::AutoTlsIgnored { kind: "client" },
-            Note::SuitesLeftOut {
-                suites: vec!["TLS_RSA_WITH_AES_128_GCM_SHA256".to_owned()],
-            },
-            Note::CertificateUnused {
-                kind: "client",
-                url: "http://localhost:2379".to_owned(),
-            },
+            Note::SuitesLeftOut { suites: vec!["TLS_RSA_WITH_AES_128_GCM_SHA256".to_owned()] },
+            Note::CertificateUnused { kind: "client", url: "http://localhost:2379".to_owned() },
         ]
     );
 }
@@ -418,10 +338,7 @@ fn defaults_may_be_spelt_out() {
     )
     .1;
     assert_eq!(notes, []);
-    assert_eq!(
-        loaded("--name m --data-dir d --auto-compaction-retention=0s").1,
-        []
-    );
+    assert_eq!(loaded("--name m --data-dir d --auto-compaction-retention=0s").1, []);
 }
 
 #[test]
@@ -434,10 +351,7 @@ fn settings_without_effect_are_named_in_the_log() {
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(
-        settings,
-        ["--max-snapshots", "--backend-bbolt-freelist-type", "--v"]
-    );
+    assert_eq!(settings, ["--max-snapshots", "--backend-bbolt-freelist-type", "--v"]);
 }
 
 #[test]
@@ -480,32 +394,21 @@ fn variables_are_settings_unless_empty_or_unknown() {
     assert_eq!(config.name, "e");
     assert_eq!(config.data_dir, PathBuf::from("d"));
     assert!(config.feature_gates.enabled("InitialCorruptCheck"));
-    let unknown: Vec<&Note> = notes
-        .iter()
-        .filter(|note| matches!(note, Note::VariableUnknown { .. }))
-        .collect();
+    let unknown: Vec<&Note> =
+        notes.iter().filter(|note| matches!(note, Note::VariableUnknown { .. })).collect();
     assert_eq!(
         unknown,
         [
-            &Note::VariableUnknown {
-                name: "ETCD_ON_K8S".into()
-            },
-            &Note::VariableUnknown {
-                name: "ETCD_VERSION".into()
-            }
+            &Note::VariableUnknown { name: "ETCD_ON_K8S".into() },
+            &Note::VariableUnknown { name: "ETCD_VERSION".into() }
         ]
     );
 }
 
 #[test]
 fn a_variable_beside_its_flag_is_fatal_even_when_equal() {
-    let shadowed = Ending::Shadowed {
-        variable: "ETCD_NAME".into(),
-    };
-    assert_eq!(
-        read("--name e", &[("ETCD_NAME", "e")]).expect_err("both"),
-        shadowed
-    );
+    let shadowed = Ending::Shadowed { variable: "ETCD_NAME".into() };
+    assert_eq!(read("--name e", &[("ETCD_NAME", "e")]).expect_err("both"), shadowed);
 }
 
 #[test]
@@ -519,19 +422,11 @@ fn a_bad_variable_is_refused_with_its_name() {
 #[test]
 fn localhost_is_not_advertised_from_an_unspecified_address() {
     let (config, notes) = loaded("--name m --listen-peer-urls http://0.0.0.0:2380");
-    assert_eq!(
-        urls::join(&config.cluster.advertise_peer_urls),
-        "http://10.0.0.7:2380"
-    );
+    assert_eq!(urls::join(&config.cluster.advertise_peer_urls), "http://10.0.0.7:2380");
     assert_eq!(config.cluster.initial_cluster, "m=http://10.0.0.7:2380");
-    assert!(notes.contains(&Note::HostDetected {
-        host: "10.0.0.7".into()
-    }));
+    assert!(notes.contains(&Note::HostDetected { host: "10.0.0.7".into() }));
     let config = loaded("--listen-peer-urls http://127.0.0.1:2380").0;
-    assert_eq!(
-        urls::join(&config.cluster.advertise_peer_urls),
-        "http://localhost:2380"
-    );
+    assert_eq!(urls::join(&config.cluster.advertise_peer_urls), "http://localhost:2380");
 }
 
 #[test]
@@ -542,10 +437,7 @@ fn lease_checkpoints_are_on_unless_turned_off() {
         settings.lease_checkpoint_interval
     };
     assert_eq!(interval(""), Some(Duration::from_secs(300)));
-    assert_eq!(
-        interval("--lease-checkpoint-interval=2s"),
-        Some(Duration::from_secs(2))
-    );
+    assert_eq!(interval("--lease-checkpoint-interval=2s"), Some(Duration::from_secs(2)));
     assert_eq!(interval("--feature-gates=LeaseCheckpoint=false"), None);
     assert_eq!(interval("--experimental-enable-lease-checkpoint=false"), None);
     assert!(refused("--lease-checkpoint-interval=0").contains("at least 1s"));
@@ -573,11 +465,7 @@ fn log_settings_are_read() {
             outputs: vec![LogOutput::Stderr, LogOutput::File("/tmp/x.log".into())],
         }
     );
-    for line in [
-        "--log-outputs default,stderr",
-        "--log-level loud",
-        "--log-format xml",
-    ] {
+    for line in ["--log-outputs default,stderr", "--log-level loud", "--log-format xml"] {
         refused(line);
     }
 }
@@ -608,10 +496,7 @@ fn flags_go_before_variables_and_variables_before_the_file() {
         Note::FileSettingUsed { key, .. } => Some(key.as_str()),
         _ => None,
     });
-    assert_eq!(
-        used.collect::<Vec<_>>(),
-        ["name", "experimental-warning-apply-duration"]
-    );
+    assert_eq!(used.collect::<Vec<_>>(), ["name", "experimental-warning-apply-duration"]);
 }
 
 #[test]
@@ -627,46 +512,26 @@ fn a_key_that_would_restrict_access_is_refused_in_the_wrong_section() {
             "client-transport-security.peer-crl-file",
             "peer-crl-file",
         ),
-        (
-            "peer-transport-security: {CRLFile: f}",
-            "peer-transport-security.CRLFile",
-            "peer-crl-file",
-        ),
+        ("peer-transport-security: {CRLFile: f}", "peer-transport-security.CRLFile", "peer-crl-file"),
         (
             "socket-options: {auth-root-password-file: f}",
             "socket-options.auth-root-password-file",
             "auth-root-password-file",
         ),
-        (
-            "allowed-cn: [a]",
-            "allowed-cn",
-            "client-cert-allowed-cn or peer-cert-allowed-cn",
-        ),
-        (
-            "peer-security: {client-cert-auth: yes}",
-            "peer-security.client-cert-auth",
-            "peer-client-cert-auth",
-        ),
+        ("allowed-cn: [a]", "allowed-cn", "client-cert-allowed-cn or peer-cert-allowed-cn"),
+        ("peer-security: {client-cert-auth: yes}", "peer-security.client-cert-auth", "peer-client-cert-auth"),
         (
             "client-cert-auth: false\nclient: {client-cert-auth: true}",
             "client.client-cert-auth",
             "client-cert-auth",
         ),
-        (
-            "client-transport-security: {ca-file: f}",
-            "client-transport-security.ca-file",
-            "trusted-ca-file",
-        ),
+        ("client-transport-security: {ca-file: f}", "client-transport-security.ca-file", "trusted-ca-file"),
         (
             "peer-transport-security: {trusted-ca-file: f}\npeer-transport-security: {auto-tls: true}",
             "peer-transport-security.trusted-ca-file",
             "peer-trusted-ca-file",
         ),
-        (
-            "name: a\n---\nclient-crl-file: f",
-            "client-crl-file",
-            "client-crl-file",
-        ),
+        ("name: a\n---\nclient-crl-file: f", "client-crl-file", "client-crl-file"),
     ] {
         let (_directory, line) = file(text);
         let message = refused(&line);
@@ -688,9 +553,7 @@ fn a_misplaced_key_whose_loss_admits_nobody_is_only_logged() {
     ] {
         let (_directory, line) = file(text);
         let (_, notes) = loaded(&line);
-        let is_logged = notes
-            .iter()
-            .any(|note| matches!(note, Note::FileKeyUnknown { .. }));
+        let is_logged = notes.iter().any(|note| matches!(note, Note::FileKeyUnknown { .. }));
         assert!(is_logged, "{text}");
     }
 }
@@ -719,10 +582,7 @@ fn a_file_that_spells_out_what_is_usual_starts_a_member() {
     );
     let (config, _) = loaded(&line);
     assert_eq!(config.log.level, LogLevel::Debug);
-    assert_eq!(
-        config.cluster.auto_compaction,
-        Some(AutoCompaction::Periodic(Duration::from_secs(3600)))
-    );
+    assert_eq!(config.cluster.auto_compaction, Some(AutoCompaction::Periodic(Duration::from_secs(3600))));
 }
 
 #[test]
@@ -732,10 +592,7 @@ fn a_file_that_cannot_be_used_ends_the_start_and_is_named() {
         ("max-txn-ops: many\n", "invalid value \"many\" for max-txn-ops"),
         ("name: [\n", "kelson.yaml: "),
         ("discovery: https://example.com/t\n", "not served"),
-        (
-            "discovery-config:\n  client:\n    endpoints: [a]\n",
-            "--discovery-endpoints",
-        ),
+        ("discovery-config:\n  client:\n    endpoints: [a]\n", "--discovery-endpoints"),
         ("pre-vote: 'no'\n", "invalid value \"no\" for pre-vote"),
         (&"#".repeat((1 << 20) + 1), "larger than"),
     ] {
@@ -773,10 +630,7 @@ fn every_value_of_the_file_that_is_not_used_is_logged() {
         "experimental-set-member-localaddr: true",
         "peer-transport-security.auto-tls: true",
     ];
-    assert_eq!(
-        without_effect(&notes),
-        expected.map(|text| format!("{text} (configuration file)"))
-    );
+    assert_eq!(without_effect(&notes), expected.map(|text| format!("{text} (configuration file)")));
 }
 
 #[test]
@@ -800,11 +654,7 @@ fn forms_of_a_file_that_etcd_takes_are_accepted() {
     ] {
         let (_directory, line) = file(&format!("name: a\n{text}\n"));
         let (config, notes) = read(&line, &[]).expect(text);
-        assert_eq!(
-            (config.name.as_str(), &config.log),
-            ("a", &LogSettings::default()),
-            "{text}"
-        );
+        assert_eq!((config.name.as_str(), &config.log), ("a", &LogSettings::default()), "{text}");
         assert_eq!(urls::join(&config.advertise_client_urls), "http://localhost:2379");
         assert_eq!(without_effect(&notes), [""; 0], "{text}");
     }
@@ -853,41 +703,24 @@ fn credentials_of_discovery_are_not_logged() {
     let (_directory, line) = file(
         "discovery-config: {client: {auth: {password: top-secret, password: top-secret, username: top-secret}}}",
     );
-    let notes = read(&line, &[("ETCD_DISCOVERY_USER", "root:top-secret")])
-        .unwrap()
-        .1;
+    let notes = read(&line, &[("ETCD_DISCOVERY_USER", "root:top-secret")]).unwrap().1;
     let notes = format!("{notes:?}");
-    assert!(
-        notes.contains("<redacted>") && !notes.contains("top-secret"),
-        "{notes}"
-    );
+    assert!(notes.contains("<redacted>") && !notes.contains("top-secret"), "{notes}");
     assert_eq!(
-        flags::redacted(&words(
-            "--discovery-user a=b -discovery-password=c=d --name=e=f --data-dir g"
-        )),
+        flags::redacted(&words("--discovery-user a=b -discovery-password=c=d --name=e=f --data-dir g")),
         words("--discovery-user <redacted> -discovery-password=<redacted> --name=e=f --data-dir g")
     );
 }
 
 #[test]
 fn log_rotation_needs_one_file_and_sound_settings() {
-    assert_eq!(
-        loaded("--log-outputs=a --log-rotation-config-json=x")
-            .0
-            .log_rotation,
-        None
-    );
+    assert_eq!(loaded("--log-outputs=a --log-rotation-config-json=x").0.log_rotation, None);
     let rotating = "--enable-log-rotation --log-outputs=stderr,a";
     let default = loaded(rotating).0.log_rotation.unwrap();
-    assert_eq!(
-        (default.file_bytes_max, default.age_max, default.old_files_max),
-        (100 << 20, None, None)
-    );
+    assert_eq!((default.file_bytes_max, default.age_max, default.old_files_max), (100 << 20, None, None));
     let json = r#"{"maxsize":2,"maxAge":1,"maxbackups":3,"localtime":true,"compress":true}"#;
     assert_eq!(
-        loaded(&format!("{rotating} --log-rotation-config-json={json}"))
-            .0
-            .log_rotation,
+        loaded(&format!("{rotating} --log-rotation-config-json={json}")).0.log_rotation,
         Some(LogRotation {
             file_bytes_max: 2 << 20,
             age_max: Some(Duration::from_secs(86_400)),
@@ -897,24 +730,12 @@ fn log_rotation_needs_one_file_and_sound_settings() {
         })
     );
     for (more, message) in [
-        (
-            "--log-outputs=stderr",
-            "--log-outputs requires a single file path",
-        ),
+        ("--log-outputs=stderr", "--log-outputs requires a single file path"),
         ("--log-outputs=a,b", "--log-outputs requires a single file path"),
-        (
-            "--log-rotation-config-json={",
-            "improperly formatted log rotation config",
-        ),
-        (
-            r#"--log-rotation-config-json={"maxsize":"1"}"#,
-            "invalid log rotation config: maxsize",
-        ),
+        ("--log-rotation-config-json={", "improperly formatted log rotation config"),
+        (r#"--log-rotation-config-json={"maxsize":"1"}"#, "invalid log rotation config: maxsize"),
     ] {
-        assert!(
-            refused(&format!("{rotating} {more}")).starts_with(message),
-            "{more}"
-        );
+        assert!(refused(&format!("{rotating} {more}")).starts_with(message), "{more}");
     }
 }
 
@@ -922,16 +743,9 @@ fn log_rotation_needs_one_file_and_sound_settings() {
 fn tls13_suites_may_be_listed_and_leave_tls12_to_the_others() {
     let versions = |suites: &str| {
         let config = loaded(&format!("--cipher-suites={suites}")).0;
-        tls_policy::Policy::new(&config.security.policy)
-            .unwrap()
-            .0
-            .versions()
-            .len()
+        tls_policy::Policy::new(&config.security.policy).unwrap().0.versions().len()
     };
-    assert_eq!(
-        versions("TLS_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
-        2
-    );
+    assert_eq!(versions("TLS_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"), 2);
     assert_eq!(versions("TLS_AES_256_GCM_SHA384,TLS_CHACHA20_POLY1305_SHA256"), 1);
     assert_eq!(versions("TLS_RSA_WITH_AES_128_GCM_SHA256"), 1);
 }
@@ -939,10 +753,7 @@ fn tls13_suites_may_be_listed_and_leave_tls12_to_the_others() {
 #[test]
 fn a_malformed_prefix_rule_stops_the_start() {
     assert!(refused("--quota-prefix-bytes=/a/=1,/b/=much").contains(r#"invalid rule "/b/=much""#));
-    let variable = [(
-        "ETCD_QUOTA_PREFIX_BYTES".to_owned(),
-        "/a/*/=1\n/b/=-1\n".to_owned(),
-    )];
+    let variable = [("ETCD_QUOTA_PREFIX_BYTES".to_owned(), "/a/*/=1\n/b/=-1\n".to_owned())];
     let (settings, _) = Config::load(&[], &variable, || None).unwrap();
     assert_eq!(settings.quotas.prefix_rules.to_string(), "/a/*/=1,/b/=-1");
 }
@@ -958,18 +769,8 @@ fn a_priority_has_a_range_and_a_witness_excludes_what_contradicts_it() {
         assert!(refused(&format!("--leader-priority={number}")).contains("must be from 0 to 100"));
     }
     let witness = settings("--witness --listen-client-urls=http://0.0.0.0:2379 --force-new-cluster=false");
-    assert_eq!(
-        (
-            witness.leader_priority.number(),
-            witness.advertise_client_urls.len()
-        ),
-        (-1, 0)
-    );
-    for flag in [
-        "--leader-priority=0",
-        "--advertise-client-urls=http://a:1",
-        "--force-new-cluster=true",
-    ] {
+    assert_eq!((witness.leader_priority.number(), witness.advertise_client_urls.len()), (-1, 0));
+    for flag in ["--leader-priority=0", "--advertise-client-urls=http://a:1", "--force-new-cluster=true"] {
         let name = flag.split_once('=').unwrap().0;
         assert!(
             refused(&format!("--witness {flag}")).contains(&format!("--witness cannot be used with {name}"))
@@ -989,19 +790,10 @@ fn a_replica_never_bootstraps_and_excludes_the_flags_of_a_voter() {
         let (settings, _) = Config::load(&["--replica", harmless].map(str::to_owned), &[], || None).unwrap();
         assert!(settings.has_replica_flag && settings.cluster.joins_existing);
     }
-    for flag in [
-        "--witness=true",
-        "--leader-priority=1",
-        "--self-add=true",
-        "--discovery-endpoints=http://a:1",
-    ] {
-        let (name, refusal) = (
-            flag.split_once('=').unwrap().0,
-            refused(&format!("--replica {flag}")),
-        );
-        assert!(
-            refusal.contains(&format!("--replica cannot be used with {name}")),
-            "{refusal}"
-        );
+    for flag in
+        ["--witness=true", "--leader-priority=1", "--self-add=true", "--discovery-endpoints=http://a:1"]
+    {
+        let (name, refusal) = (flag.split_once('=').unwrap().0, refused(&format!("--replica {flag}")));
+        assert!(refusal.contains(&format!("--replica cannot be used with {name}")), "{refusal}");
     }
 }

@@ -60,9 +60,7 @@ impl TlsVersion {
             "" => Ok(None),
             "TLS1.2" => Ok(Some(Self::Tls12)),
             "TLS1.3" => Ok(Some(Self::Tls13)),
-            _ => Err(format!(
-                "unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)"
-            )),
+            _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
         }
     }
 
@@ -135,26 +133,15 @@ impl Security {
             policy: policy(values, notes)?,
             self_signed_years: values.uint("self-signed-cert-validity").max(1),
         };
-        let client_urls = [
-            "listen-client-urls",
-            "listen-client-http-urls",
-            "listen-metrics-urls",
-        ];
+        let client_urls = ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
         for (settings, flag, prefix, listeners) in [
             (&security.client, "client-cert-auth", "", &client_urls[..]),
-            (
-                &security.peer,
-                "peer-client-cert-auth",
-                "peer-",
-                &["listen-peer-urls"],
-            ),
+            (&security.peer, "peer-client-cert-auth", "peer-", &["listen-peer-urls"]),
         ] {
             if !values.bool(flag) || settings.trusted_ca_file.is_some() {
                 continue;
             }
-            let has_tls = listeners
-                .iter()
-                .any(|flag| values.urls(flag).iter().any(Url::is_tls));
+            let has_tls = listeners.iter().any(|flag| values.urls(flag).iter().any(Url::is_tls));
             if has_tls && !settings.self_signed {
                 return Err(format!(
                     "--{flag} needs --{prefix}trusted-ca-file: the system's root CAs would admit anyone with a \
@@ -192,10 +179,9 @@ impl Security {
                             ),
                         });
                     }
-                    (false, true) if *flag != "listen-metrics-urls" => notes.push(Note::CertificateUnused {
-                        kind,
-                        url: url.to_string(),
-                    }),
+                    (false, true) if *flag != "listen-metrics-urls" => {
+                        notes.push(Note::CertificateUnused { kind, url: url.to_string() })
+                    }
                     _ => {}
                 }
             }
@@ -214,31 +200,20 @@ fn without_needless_certificate(
     if settings.self_signed && given {
         notes.push(Note::AutoTlsIgnored { kind });
     }
-    TlsSettings {
-        self_signed: settings.self_signed && !given,
-        ..settings
-    }
+    TlsSettings { self_signed: settings.self_signed && !given, ..settings }
 }
 
 fn policy(values: &Values, notes: &mut Vec<Note>) -> Result<PolicySettings, String> {
     let min = TlsVersion::parse(&values.text("tls-min-version"))?.unwrap_or(TlsVersion::Tls12);
     let max = TlsVersion::parse(&values.text("tls-max-version"))?;
     if let Some(max) = max.filter(|max| min > *max) {
-        return Err(format!(
-            "min version ({}) is greater than max version ({})",
-            min.name(),
-            max.name()
-        ));
+        return Err(format!("min version ({}) is greater than max version ({})", min.name(), max.name()));
     }
     let cipher_suites = list(values, "cipher-suites");
     if min == TlsVersion::Tls13 && !cipher_suites.is_empty() {
         return Err("cipher suites cannot be configured when only TLS1.3 is enabled".into());
     }
-    let settings = PolicySettings {
-        min,
-        max,
-        cipher_suites,
-    };
+    let settings = PolicySettings { min, max, cipher_suites };
     // An unknown suite is found while flags are read, not when the first listener opens.
     let (_, suites) = Policy::new(&settings)?;
     if !suites.is_empty() {
@@ -248,16 +223,12 @@ fn policy(values: &Values, notes: &mut Vec<Note>) -> Result<PolicySettings, Stri
 }
 
 fn path(values: &Values, flag: &str) -> Option<PathBuf> {
-    Some(values.text(flag))
-        .filter(|text| !text.is_empty())
-        .map(PathBuf::from)
+    Some(values.text(flag)).filter(|text| !text.is_empty()).map(PathBuf::from)
 }
 
 /// A list of allowed names. The items of a YAML list count as they were written, commas included.
 fn allowed(values: &Values, flag: &str) -> Vec<String> {
-    values
-        .items(flag)
-        .map_or_else(|| list(values, flag), <[_]>::to_vec)
+    values.items(flag).map_or_else(|| list(values, flag), <[_]>::to_vec)
 }
 
 fn list(values: &Values, flag: &str) -> Vec<String> {

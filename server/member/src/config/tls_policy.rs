@@ -9,38 +9,17 @@ use super::tls::{PolicySettings, TlsVersion};
 
 /// TLS 1.2 suites that Go knows and this server speaks: Go's name, and ours.
 const SUITES: [(&str, CipherSuite); 8] = [
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-    ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-    ),
+    ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
+    ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
     (
         "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
         CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
     ),
-    (
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
-        CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-        CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
-    (
-        "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
-        CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
-    ),
+    ("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
+    ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
+    ("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
+    ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
+    ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
 /// TLS 1.2 suites that Go knows and this server does not speak: without forward secrecy, or with ciphers that
@@ -65,11 +44,8 @@ const SUITES_NOT_SPOKEN: [&str; 16] = [
 ];
 
 /// The suites of TLS 1.3. As in Go, they may be listed, and all of them are offered whatever the list says.
-const TLS13_SUITES: [&str; 3] = [
-    "TLS_AES_128_GCM_SHA256",
-    "TLS_AES_256_GCM_SHA384",
-    "TLS_CHACHA20_POLY1305_SHA256",
-];
+const TLS13_SUITES: [&str; 3] =
+    ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
 /// The TLS versions and cipher suites that all connections of this member may use.
 #[derive(Clone, Debug)]
@@ -81,11 +57,7 @@ pub struct Policy {
 impl Policy {
     /// Returns Go's default TLS versions and cipher suites, which etcdctl uses.
     pub(crate) fn of_go_client() -> Result<Self, String> {
-        let settings = PolicySettings {
-            min: TlsVersion::Tls12,
-            max: None,
-            cipher_suites: Vec::new(),
-        };
+        let settings = PolicySettings { min: TlsVersion::Tls12, max: None, cipher_suites: Vec::new() };
         Ok(Self::new(&settings)?.0)
     }
 
@@ -115,22 +87,14 @@ impl Policy {
                 min = TlsVersion::Tls13;
             }
             // The list concerns TLS 1.2 alone, as in Go.
-            provider
-                .cipher_suites
-                .retain(|suite| suite.tls13().is_some() || wanted.contains(&suite.suite()));
+            provider.cipher_suites.retain(|suite| suite.tls13().is_some() || wanted.contains(&suite.suite()));
         }
-        let versions = [
-            (TlsVersion::Tls12, &version::TLS12),
-            (TlsVersion::Tls13, &version::TLS13),
-        ]
-        .into_iter()
-        .filter(|(version, _)| min <= *version && settings.max.is_none_or(|max| *version <= max))
-        .map(|(_, version)| version)
-        .collect();
-        let policy = Self {
-            provider: Arc::new(provider),
-            versions,
-        };
+        let versions = [(TlsVersion::Tls12, &version::TLS12), (TlsVersion::Tls13, &version::TLS13)]
+            .into_iter()
+            .filter(|(version, _)| min <= *version && settings.max.is_none_or(|max| *version <= max))
+            .map(|(_, version)| version)
+            .collect();
+        let policy = Self { provider: Arc::new(provider), versions };
         Ok((policy, left_out))
     }
 

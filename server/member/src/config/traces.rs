@@ -90,11 +90,7 @@ mod tests {
             ("https://otel:4317", None),
             ("dns:///", None),
         ] {
-            assert_eq!(
-                super::collector(address).as_ref().map(|url| url.as_str()),
-                url,
-                "{address}"
-            );
+            assert_eq!(super::collector(address).as_ref().map(|url| url.as_str()), url, "{address}");
         }
     }
 }

@@ -50,9 +50,7 @@ impl Url {
                 let authority_end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
                 let (authority, path) = rest.split_at(authority_end);
                 if split_host_port(authority).is_none() {
-                    return Err(format!(
-                        r#"URL address does not have the form "host:port": {text}"#
-                    ));
+                    return Err(format!(r#"URL address does not have the form "host:port": {text}"#));
                 }
                 if !path.is_empty() {
                     return Err(format!("URL must not contain a path: {text}"));
@@ -60,9 +58,7 @@ impl Url {
             }
             _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {text}")),
         }
-        Ok(Self {
-            text: format!("{scheme}:{after_scheme}"),
-        })
+        Ok(Self { text: format!("{scheme}:{after_scheme}") })
     }
 
     /// Reads an endpoint as etcd's client does: a URL, or `host:port`, which has TLS if `is_secure`.
@@ -71,18 +67,12 @@ impl Url {
         if endpoint.contains("://") || endpoint.starts_with("unix:") || endpoint.starts_with("unixs:") {
             return Self::parse(endpoint);
         }
-        Self::parse(&format!(
-            "{}://{endpoint}",
-            if is_secure { "https" } else { "http" }
-        ))
+        Self::parse(&format!("{}://{endpoint}", if is_secure { "https" } else { "http" }))
     }
 
     /// Reads a list that commas or line breaks separate: sorted, each URL once, never empty.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
-        let mut urls = list::with_commas(text)
-            .split(',')
-            .map(Self::parse)
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut urls = list::with_commas(text).split(',').map(Self::parse).collect::<Result<Vec<_>, _>>()?;
         urls.sort();
         urls.dedup();
         Ok(urls)
@@ -159,14 +149,9 @@ impl Url {
         }
         let host = match self.host() {
             "localhost" => IpAddr::from([127, 0, 0, 1]),
-            host => host
-                .parse()
-                .map_err(|_| format!("expected IP in URL for binding ({self})"))?,
+            host => host.parse().map_err(|_| format!("expected IP in URL for binding ({self})"))?,
         };
-        let port = self
-            .port()
-            .parse()
-            .map_err(|_| format!("invalid port in URL for binding ({self})"))?;
+        let port = self.port().parse().map_err(|_| format!("invalid port in URL for binding ({self})"))?;
         Ok(SocketAddr::new(host, port))
     }
 
@@ -208,12 +193,7 @@ pub(crate) struct Unresolved {
 /// Whether each URL of either list has a counterpart in the other: the same text or, for TCP, a common
 /// address. Blocks on name resolution if the texts differ.
 pub(crate) fn same_endpoints(ours: &[Url], theirs: &[Url]) -> Result<bool, Unresolved> {
-    let resolve = |url: &Url| {
-        url.resolve().map_err(|error| Unresolved {
-            url: url.clone(),
-            error,
-        })
-    };
+    let resolve = |url: &Url| url.resolve().map_err(|error| Unresolved { url: url.clone(), error });
     let has_counterpart = |url: &Url, others: &[Url]| {
         if others.contains(url) || !url.is_tcp() {
             return Ok(others.contains(url));
@@ -265,15 +245,9 @@ mod tests {
     #[test]
     fn urls_are_taken_apart() {
         let url = Url::parse(" http://10.0.0.1:2379 ").expect("valid");
-        assert_eq!(
-            (url.host(), url.port(), url.scheme()),
-            ("10.0.0.1", "2379", Scheme::Http)
-        );
+        assert_eq!((url.host(), url.port(), url.scheme()), ("10.0.0.1", "2379", Scheme::Http));
         let url = Url::parse("https://[::1]:2379").expect("valid");
-        assert_eq!(
-            (url.host(), url.port(), url.scheme()),
-            ("::1", "2379", Scheme::Https)
-        );
+        assert_eq!((url.host(), url.port(), url.scheme()), ("::1", "2379", Scheme::Https));
         for text in ["unix:///run/k.sock", "unix:/run/k.sock", "UNIX:///run/k.sock"] {
             let url = Url::parse(text).expect("valid");
             assert_eq!((url.authority(), url.scheme()), ("/run/k.sock", Scheme::Unix));
@@ -286,18 +260,9 @@ mod tests {
         for (text, message) in [
             ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
             ("", "URL scheme must be http, https, unix, or unixs: "),
-            (
-                "ftp://a:1",
-                "URL scheme must be http, https, unix, or unixs: ftp://a:1",
-            ),
-            (
-                "http://a",
-                "URL address does not have the form \"host:port\": http://a",
-            ),
-            (
-                "http://::1:2379",
-                "URL address does not have the form \"host:port\": http://::1:2379",
-            ),
+            ("ftp://a:1", "URL scheme must be http, https, unix, or unixs: ftp://a:1"),
+            ("http://a", "URL address does not have the form \"host:port\": http://a"),
+            ("http://::1:2379", "URL address does not have the form \"host:port\": http://::1:2379"),
             ("http://a:1/", "URL must not contain a path: http://a:1/"),
             ("http://a:1/x", "URL must not contain a path: http://a:1/x"),
         ] {
@@ -314,10 +279,7 @@ mod tests {
     #[test]
     fn only_addresses_and_localhost_can_be_bound() {
         let bound = |text| Url::parse(text).expect("valid").bind_address();
-        assert_eq!(
-            bound("http://localhost:2379"),
-            Ok(SocketAddr::from(([127, 0, 0, 1], 2379)))
-        );
+        assert_eq!(bound("http://localhost:2379"), Ok(SocketAddr::from(([127, 0, 0, 1], 2379))));
         assert_eq!(bound("http://0.0.0.0:1"), Ok(SocketAddr::from(([0, 0, 0, 0], 1))));
         assert_eq!(
             bound("http://example.com:2379"),

@@ -76,10 +76,8 @@ pub(super) fn config(
         if let Some(reason) = gate.without_effect
             && value != gate.default
         {
-            notes.push(Note::WithoutEffect {
-                setting: format!("feature gate {}={value}", gate.name),
-                reason,
-            });
+            notes
+                .push(Note::WithoutEffect { setting: format!("feature gate {}={value}", gate.name), reason });
         }
     }
     let data_dir = data_dir(values, &name, notes);
@@ -99,11 +97,7 @@ pub(super) fn config(
         listen,
         security,
         auth: AuthSettings::new(values)?,
-        advertise_client_urls: if values.bool("witness") {
-            Vec::new()
-        } else {
-            advertise.client
-        },
+        advertise_client_urls: if values.bool("witness") { Vec::new() } else { advertise.client },
         limits: limits(values)?,
         keepalive: Keepalive {
             interval: non_zero(values.duration("grpc-keepalive-interval").length()),
@@ -165,9 +159,7 @@ pub(super) fn config(
 }
 
 fn path(values: &Values, flag: &str) -> Option<PathBuf> {
-    Some(values.text(flag))
-        .filter(|path| !path.is_empty())
-        .map(PathBuf::from)
+    Some(values.text(flag)).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 fn restored(values: &Values) -> Result<Option<String>, String> {
@@ -199,10 +191,8 @@ fn fails_over_all_watches(values: &Values, notes: &mut Vec<Note>) -> bool {
     const FLAG: &str = "client-failover-all-watches";
     let fails_over = values.bool("client-failover");
     if !fails_over && values.bool(FLAG) && values.is_given(FLAG) {
-        notes.push(Note::WithoutEffect {
-            setting: format!("--{FLAG}"),
-            reason: "--client-failover is false",
-        });
+        notes
+            .push(Note::WithoutEffect { setting: format!("--{FLAG}"), reason: "--client-failover is false" });
     }
     fails_over && values.bool(FLAG)
 }
@@ -233,17 +223,12 @@ fn data_dir(values: &Values, name: &str, notes: &mut Vec<Note>) -> PathBuf {
         return given.into();
     }
     let data_dir = format!("{name}.etcd");
-    notes.push(Note::DataDirDefaulted {
-        data_dir: data_dir.clone(),
-    });
+    notes.push(Note::DataDirDefaulted { data_dir: data_dir.clone() });
     data_dir.into()
 }
 
 fn response_memory_bytes(values: &Values) -> Result<u64, String> {
-    let bytes = or_default(
-        values.uint("response-memory-bytes"),
-        RESPONSE_MEMORY_BYTES_DEFAULT,
-    );
+    let bytes = or_default(values.uint("response-memory-bytes"), RESPONSE_MEMORY_BYTES_DEFAULT);
     if bytes < RESPONSE_MEMORY_BYTES_MIN {
         return Err(format!(
             "--response-memory-bytes must be at least {RESPONSE_MEMORY_BYTES_MIN} (set to {bytes})"
@@ -277,15 +262,12 @@ fn leader_priority(values: &Values) -> Result<LeaderPriority, String> {
         let number = values.int("leader-priority");
         let priority = u8::try_from(number).ok().and_then(LeaderPriority::new);
         return priority.ok_or_else(|| {
-            format!(
-                "--leader-priority must be from 0 to {} (set to {number})",
-                LeaderPriority::MAX
-            )
+            format!("--leader-priority must be from 0 to {} (set to {number})", LeaderPriority::MAX)
         });
     }
     if values.is_given("leader-priority") {
         return Err(
-            "--witness cannot be used with --leader-priority: a witness has the lowest priority".to_owned(),
+            "--witness cannot be used with --leader-priority: a witness has the lowest priority".to_owned()
         );
     }
     if values.is_given("advertise-client-urls") {
@@ -324,9 +306,8 @@ fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {
     let interval = values.duration("auto-backup-interval").length();
     let retention = values.uint("auto-backup-retention");
     if directory.is_empty() {
-        let given = ["auto-backup-interval", "auto-backup-retention"]
-            .into_iter()
-            .find(|name| values.is_given(name));
+        let given =
+            ["auto-backup-interval", "auto-backup-retention"].into_iter().find(|name| values.is_given(name));
         return given.map_or(Ok(None), |name| Err(format!("--{name} needs --auto-backup-dir")));
     }
     if interval < Duration::from_secs(1) {
@@ -335,20 +316,14 @@ fn auto_backup(values: &Values) -> Result<Option<super::AutoBackup>, String> {
     if retention == 0 {
         return Err("--auto-backup-retention must be at least 1".to_owned());
     }
-    Ok(Some(super::AutoBackup {
-        directory: directory.into(),
-        interval,
-        retention,
-    }))
+    Ok(Some(super::AutoBackup { directory: directory.into(), interval, retention }))
 }
 
 fn limits(values: &Values) -> Result<Limits, String> {
     // etcd takes 0 literally too. It then refuses its own first write, and never serves.
     if values.uint("max-request-bytes") == 0 {
-        return Err(
-            "--max-request-bytes=0 would refuse every write. Omit the flag, or give a size in bytes"
-                .to_owned(),
-        );
+        return Err("--max-request-bytes=0 would refuse every write. Omit the flag, or give a size in bytes"
+            .to_owned());
     }
     let size = |name| usize::try_from(values.uint(name)).unwrap_or(usize::MAX);
     Ok(Limits {
@@ -376,11 +351,7 @@ fn listen(values: &Values) -> Result<Listen, String> {
         reuse_port: values.bool("socket-reuse-port"),
     };
     let grpc: Vec<_> = listen.client.iter().map(Url::listen_address).collect();
-    if let Some(url) = listen
-        .client_http
-        .iter()
-        .find(|url| grpc.contains(&url.listen_address()))
-    {
+    if let Some(url) = listen.client_http.iter().find(|url| grpc.contains(&url.listen_address())) {
         return Err(format!(
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
         ));
@@ -407,9 +378,7 @@ impl Advertise {
             let urls = values.urls(flag);
             if let Some(url) = urls.iter().find(|url| url.is_tcp() && url.host().is_empty()) {
                 let list = super::urls::join(&urls);
-                return Err(format!(
-                    "--{flag} {list:?} must be {form} (unexpected empty host ({url}))"
-                ));
+                return Err(format!("--{flag} {list:?} must be {form} (unexpected empty host ({url}))"));
             }
             Ok(urls)
         };
@@ -432,21 +401,10 @@ impl Advertise {
         notes: &mut Vec<Note>,
         default_host: impl FnOnce() -> Option<IpAddr>,
     ) {
-        let everywhere = |urls: &[Url]| {
-            urls.first()
-                .filter(|url| matches!(url.host(), "0.0.0.0" | "::"))
-                .cloned()
-        };
-        let peer = if self.peer_is_default {
-            everywhere(&listen.peer)
-        } else {
-            None
-        };
-        let client = if self.client_is_default {
-            everywhere(&listen.client)
-        } else {
-            None
-        };
+        let everywhere =
+            |urls: &[Url]| urls.first().filter(|url| matches!(url.host(), "0.0.0.0" | "::")).cloned();
+        let peer = if self.peer_is_default { everywhere(&listen.peer) } else { None };
+        let client = if self.client_is_default { everywhere(&listen.client) } else { None };
         if peer.is_none() && client.is_none() {
             return;
         }
@@ -457,9 +415,7 @@ impl Advertise {
         if let Some(url) = client {
             self.client = vec![url.with_host(host)];
         }
-        notes.push(Note::HostDetected {
-            host: host.to_string(),
-        });
+        notes.push(Note::HostDetected { host: host.to_string() });
     }
 }
 
@@ -467,20 +423,11 @@ fn cluster(values: &Values, name: &str, advertise_peer_urls: Vec<Url>) -> Result
     let heartbeat_ms = values.uint("heartbeat-interval");
     let election_ms = values.uint("election-timeout");
     check_intervals(heartbeat_ms, election_ms)?;
-    let auto_compaction = auto_compaction(
-        &values.text("auto-compaction-mode"),
-        &values.text("auto-compaction-retention"),
-    )?;
+    let auto_compaction =
+        auto_compaction(&values.text("auto-compaction-mode"), &values.text("auto-compaction-retention"))?;
     let given = values.text("initial-cluster");
-    let own: Vec<String> = advertise_peer_urls
-        .iter()
-        .map(|url| format!("{name}={url}"))
-        .collect();
-    let is_listed = |entry: &str| {
-        entry
-            .split_once('=')
-            .is_some_and(|(listed, _)| listed.trim() == name)
-    };
+    let own: Vec<String> = advertise_peer_urls.iter().map(|url| format!("{name}={url}")).collect();
+    let is_listed = |entry: &str| entry.split_once('=').is_some_and(|(listed, _)| listed.trim() == name);
     // The listed members are then only whom to ask, and this one never bootstraps a cluster.
     let has_only_seeds = values.bool("self-heal") && !given.is_empty() && !given.split(',').any(is_listed);
     let initial_cluster = if given.is_empty() {

@@ -30,11 +30,7 @@ impl MemberFiles {
     /// member's own WAL directory, in which the copy's log is kept under the same suffix.
     pub fn find(path: &Path, wal_dir: Option<&Path>) -> Self {
         let is_kept = !path.join("member").exists() && path.join("snap").join("db").exists();
-        let member = if is_kept {
-            path.to_owned()
-        } else {
-            path.join("member")
-        };
+        let member = if is_kept { path.to_owned() } else { path.join("member") };
         let name = member.file_name().unwrap_or_default().to_string_lossy();
         let wal = match (wal_dir, name.strip_prefix("member.")) {
             (None, _) => member.join("wal"),
@@ -61,18 +57,10 @@ pub(crate) fn list(data_dir: &Path, wal_dir: Option<&Path>) -> Vec<PathBuf> {
     let begins = |prefix| move |name: &OsStr| name.to_string_lossy().starts_with(prefix);
     let mut copies = select(data_dir, &is_copy);
     copies.extend(select(&data_dir.join("member"), &begins("before-")));
-    copies.extend(
-        wal_dir
-            .into_iter()
-            .flat_map(|wal_dir| select(wal_dir, &begins("wal."))),
-    );
+    copies.extend(wal_dir.into_iter().flat_map(|wal_dir| select(wal_dir, &begins("wal."))));
     // An adoption empties the shadow's directory.
     copies.retain(|path| {
-        !path.ends_with(SHADOW)
-            || path
-                .join("copy")
-                .read_dir()
-                .is_ok_and(|mut files| files.next().is_some())
+        !path.ends_with(SHADOW) || path.join("copy").read_dir().is_ok_and(|mut files| files.next().is_some())
     });
     copies.sort();
     copies

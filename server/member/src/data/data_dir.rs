@@ -87,19 +87,12 @@ impl DataDir {
     /// Makes the directory if need be, locks it, and looks at what is in it. The error says which path, why,
     /// and what to do.
     pub fn claim(config: &Config) -> Result<Self, String> {
-        let disk = if config.unsafe_no_fsync {
-            RealDisk::without_sync()
-        } else {
-            RealDisk::new()
-        };
+        let disk = if config.unsafe_no_fsync { RealDisk::without_sync() } else { RealDisk::new() };
         let member = config.data_dir.join("member");
         let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         let created = disk.create_own_directory(&config.data_dir);
         created.map_err(|error| {
-            format!(
-                "cannot access data directory: {}: {error}",
-                config.data_dir.display()
-            )
+            format!("cannot access data directory: {}: {error}", config.data_dir.display())
         })?;
         prepare(&disk, &config.data_dir, "cannot access data directory")?;
         warn_of_etcds_package(&config.data_dir);
@@ -109,14 +102,7 @@ impl DataDir {
         prepare(&disk, &member, "cannot access member directory")?;
         let lock = lock(&disk, &member.join("lock"), &config.data_dir)?;
         prepare(&disk, &wal, "cannot write to WAL directory")?;
-        let mut claimed = Self {
-            disk,
-            member,
-            wal,
-            recorded: None,
-            joined: false,
-            _lock: lock,
-        };
+        let mut claimed = Self { disk, member, wal, recorded: None, joined: false, _lock: lock };
         let marker = claimed.member.join("discard");
         if marker.try_exists().map_err(|error| unreadable(&marker, &error))? {
             claimed.discard()?;
@@ -164,9 +150,7 @@ impl DataDir {
     /// Deletes the identity, the WAL and the database. The caller must know that the member has never voted
     /// nor accepted an entry, and its node must not be running.
     pub(crate) fn discard(&mut self) -> Result<(), String> {
-        let Self {
-            disk, member, wal, ..
-        } = &*self;
+        let Self { disk, member, wal, .. } = &*self;
         let (marker, snap) = (member.join("discard"), member.join("snap"));
         let mut files = Vec::from(["identity", "incarnations"].map(|name| member.join(name)));
         files.extend(
@@ -174,22 +158,14 @@ impl DataDir {
         );
         files.extend(names(&snap)?.iter().map(|name| snap.join(name)));
         // `--wal-dir` may be the root of a file system, or be shared with files that are not Kelson's.
-        files.extend(
-            names(wal)?
-                .iter()
-                .filter(|name| is_wal_file(name))
-                .map(|name| wal.join(name)),
-        );
+        files.extend(names(wal)?.iter().filter(|name| is_wal_file(name)).map(|name| wal.join(name)));
         let delete = || -> std::io::Result<()> {
             disk.open(&marker, true)?.sync()?;
             disk.sync_directory(member)?;
             for file in files.iter().filter(|file| file.is_file()) {
                 disk.remove(file)?;
             }
-            for directory in [&snap, wal, member]
-                .into_iter()
-                .filter(|directory| directory.is_dir())
-            {
+            for directory in [&snap, wal, member].into_iter().filter(|directory| directory.is_dir()) {
                 disk.sync_directory(directory)?;
             }
             disk.remove(&marker)?;
@@ -204,9 +180,7 @@ impl DataDir {
     /// for an old copy. For a removed member it is `member.removed`, which replaces an earlier one so that
     /// repeated scaling fills no volume.
     pub(crate) fn set_aside(self, is_outdated: bool) -> Result<PathBuf, String> {
-        let mut kept = self
-            .member
-            .with_file_name(if is_outdated { OUTDATED } else { REMOVED });
+        let mut kept = self.member.with_file_name(if is_outdated { OUTDATED } else { REMOVED });
         for number in 1.. {
             if !is_outdated || kept.symlink_metadata().is_err() {
                 break;
@@ -219,8 +193,7 @@ impl DataDir {
                 removed => removed?,
             }
             fs::rename(&self.member, &kept)?;
-            kept.parent()
-                .map_or(Ok(()), |parent| self.disk.sync_directory(parent))
+            kept.parent().map_or(Ok(()), |parent| self.disk.sync_directory(parent))
         };
         rename().map_err(|error| format!("cannot move {} aside: {error}", self.member.display()))?;
         Ok(kept)
@@ -355,9 +328,7 @@ fn prepare(disk: &RealDisk, directory: &Path, failure: &str) -> Result<(), Strin
 
 /// Warns if the data is where a purge of Debian's etcd would delete it.
 fn warn_of_etcds_package(data_dir: &Path) {
-    let is_etcds = data_dir
-        .canonicalize()
-        .is_ok_and(|path| path.starts_with("/var/lib/etcd"));
+    let is_etcds = data_dir.canonicalize().is_ok_and(|path| path.starts_with("/var/lib/etcd"));
     if is_etcds && Path::new("/var/lib/dpkg/info/etcd-server.postrm").exists() {
         tracing::warn!(
             "data-dir" = %data_dir.display(),
@@ -385,9 +356,7 @@ fn warn_of_entries(data_dir: &Path) {
 }
 
 fn lock(disk: &RealDisk, path: &Path, data_dir: &Path) -> Result<Arc<dyn DiskFile>, String> {
-    let file = disk
-        .open(path, true)
-        .map_err(|error| format!("cannot open {}: {error}", path.display()))?;
+    let file = disk.open(path, true).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
     file.try_lock().map_err(|error| {
         if error.kind() == std::io::ErrorKind::WouldBlock {
             format!(
@@ -433,17 +402,12 @@ pub fn is_bbolt(path: &Path) -> std::io::Result<bool> {
 
 /// Whether `head`, the first [`HEAD_BYTES`] of a file, is that of a bbolt database.
 pub fn starts_like_bbolt(head: &[u8]) -> bool {
-    BBOLT_MAGIC_AT
-        .iter()
-        .any(|at| head.get(*at..).is_some_and(|rest| rest.starts_with(&BBOLT_MAGIC)))
+    BBOLT_MAGIC_AT.iter().any(|at| head.get(*at..).is_some_and(|rest| rest.starts_with(&BBOLT_MAGIC)))
 }
 
 /// Whether `error` proves that a path does not exist, as opposed to a lookup that failed.
 fn is_absent(error: &std::io::Error) -> bool {
-    matches!(
-        error.kind(),
-        std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory
-    )
+    matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory)
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> String {
@@ -491,15 +455,10 @@ fn read_identity(path: &Path) -> Result<Option<(Recorded, bool)>, String> {
         ));
     }
     let id = |key: &str| {
-        let id = value[key]
-            .as_str()
-            .and_then(|text| u64::from_str_radix(text, 16).ok());
+        let id = value[key].as_str().and_then(|text| u64::from_str_radix(text, 16).ok());
         id.filter(|id| *id != 0).ok_or_else(damaged)
     };
-    let identity = Identity {
-        member_id: id("member_id")?,
-        cluster_id: id("cluster_id")?,
-    };
+    let identity = Identity { member_id: id("member_id")?, cluster_id: id("cluster_id")? };
     let started = value["started"].as_bool().ok_or_else(damaged)?;
     Ok(Some((Recorded { identity, started }, value["joined"] == true)))
 }
@@ -509,21 +468,15 @@ fn read_identity(path: &Path) -> Result<Option<(Recorded, bool)>, String> {
 fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<(), String> {
     let database = member.join("snap").join("db");
     let has_log = has_log(wal)?;
-    let has_database = database
-        .try_exists()
-        .map_err(|error| unreadable(&database, &error))?;
+    let has_database = database.try_exists().map_err(|error| unreadable(&database, &error))?;
     let remedy = match recorded {
-        Some(recorded) => format!(
-            "put it back, or {}",
-            replacement_steps(recorded.identity.member_id)
-        ),
+        Some(recorded) => format!("put it back, or {}", replacement_steps(recorded.identity.member_id)),
         None => format!("put it back, or {RESCUE}"),
     };
     match recorded {
-        Some(Recorded { started: true, .. }) if !has_database => Err(format!(
-            "database file ({}) of the backend is missing; {remedy}",
-            database.display()
-        )),
+        Some(Recorded { started: true, .. }) if !has_database => {
+            Err(format!("database file ({}) of the backend is missing; {remedy}", database.display()))
+        }
         Some(Recorded { started: true, .. }) if !has_log => Err(format!(
             "the write-ahead log in {} is missing; {}",
             wal.display(),
@@ -562,10 +515,8 @@ mod tests {
 
     use super::*;
 
-    const IDENTITY: Identity = Identity {
-        member_id: 0x8e9e_05c5_2164_694d,
-        cluster_id: 0xcdf8_1819_4e3a_8c32,
-    };
+    const IDENTITY: Identity =
+        Identity { member_id: 0x8e9e_05c5_2164_694d, cluster_id: 0xcdf8_1819_4e3a_8c32 };
 
     fn config(directory: &Path) -> Config {
         let arguments = ["--name", "m", "--data-dir", directory.to_str().expect("text")].map(str::to_owned);
@@ -595,13 +546,7 @@ mod tests {
         claimed.record(IDENTITY, false).unwrap();
         drop(claimed);
         let recorded = DataDir::claim(&config(scratch.path())).unwrap().recorded();
-        assert_eq!(
-            recorded,
-            Some(Recorded {
-                identity: IDENTITY,
-                started: false
-            })
-        );
+        assert_eq!(recorded, Some(Recorded { identity: IDENTITY, started: false }));
     }
 
     #[test]
@@ -650,10 +595,7 @@ mod tests {
         for (part, words) in [
             ("member/snap/db", "of the backend is missing"),
             ("member/wal/0000000000000001.wal", "the write-ahead log in"),
-            (
-                "member/identity",
-                "is missing although the directory contains data",
-            ),
+            ("member/identity", "is missing although the directory contains data"),
         ] {
             let scratch = lived_in();
             DataDir::claim(&config(scratch.path())).unwrap();
@@ -684,10 +626,7 @@ mod tests {
             let path = scratch.path().join(part);
             std::os::unix::fs::symlink(&path, &path).unwrap();
             let message = refusal(scratch.path());
-            assert!(
-                message.starts_with(&format!("cannot read {}", path.display())),
-                "{message}"
-            );
+            assert!(message.starts_with(&format!("cannot read {}", path.display())), "{message}");
         }
     }
 
@@ -695,10 +634,7 @@ mod tests {
     fn newer_and_damaged_identities_are_refused() {
         for (text, words) in [
             (r#"{"format":2}"#, "newer release (format 2"),
-            (
-                r#"{"format":1,"member_id":"0","cluster_id":"1","started":true}"#,
-                "is corrupt",
-            ),
+            (r#"{"format":1,"member_id":"0","cluster_id":"1","started":true}"#, "is corrupt"),
             ("", "is corrupt"),
         ] {
             let scratch = lived_in();

@@ -46,10 +46,7 @@ impl<'c> Marks<'c> {
     }
 
     fn file(&self, name: &str) -> SmallFile {
-        SmallFile::new(
-            Arc::new(self.config.disk()),
-            self.config.data_dir.join("member").join(name),
-        )
+        SmallFile::new(Arc::new(self.config.disk()), self.config.data_dir.join("member").join(name))
     }
 
     /// Writes `content` to the file `name`, or removes the file for `None`, unless it is already so.
@@ -98,10 +95,9 @@ impl<'c> Marks<'c> {
     pub(crate) fn token(&self) -> Result<Option<Token>, Fault> {
         let text = String::from_utf8(self.file(RESTORED).read()?.unwrap_or_default()).unwrap_or_default();
         let resumed = text.strip_prefix(RESUMED);
-        Ok(resumed.or(text.strip_prefix(RECORDED)).map(|value| Token {
-            value: value.to_owned(),
-            has_resumed: resumed.is_some(),
-        }))
+        Ok(resumed
+            .or(text.strip_prefix(RECORDED))
+            .map(|value| Token { value: value.to_owned(), has_resumed: resumed.is_some() }))
     }
 
     /// Sets what [`Self::token`] returns.

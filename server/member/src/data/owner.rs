@@ -30,16 +30,8 @@ pub fn follow_restored_member(data_dir: &Path) {
 fn follow(data_dir: &Path, access: u32) {
     let members = std::iter::once(data_dir.join("member")).chain(copies::list(data_dir, None));
     let mut files = members.flat_map(|member| ["snap/db", "identity", "lock"].map(|name| member.join(name)));
-    let private = || {
-        data_dir
-            .metadata()
-            .ok()
-            .filter(|directory| !grants_root(directory, access))
-    };
-    if let Some(existing) = files
-        .find_map(|file| file.symlink_metadata().ok())
-        .or_else(private)
-    {
+    let private = || data_dir.metadata().ok().filter(|directory| !grants_root(directory, access));
+    if let Some(existing) = files.find_map(|file| file.symlink_metadata().ok()).or_else(private) {
         kelson_storage::disk::owner::follow(&existing);
     }
 }

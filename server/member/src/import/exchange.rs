@@ -78,22 +78,12 @@ impl Exchange {
         stopped::check_movable(&own)?;
         // An interrupted exchange can have created `member` without giving it to the owner.
         let has_database = own.database().exists() && !is_placeholder(&own.database())?;
-        let owner = own
-            .member
-            .metadata()
-            .ok()
-            .filter(|member| has_database || member.uid() != 0);
+        let owner = own.member.metadata().ok().filter(|member| has_database || member.uid() != 0);
         let owner = match owner {
             Some(member) => (member.uid(), member.gid()),
             None => owner::followed().map_or_else(|| user_of_empty(&own.data_dir), Ok)?,
         };
-        let exchange = Self {
-            owner,
-            staging,
-            own,
-            finished: None,
-            _locks: locks,
-        };
+        let exchange = Self { owner, staging, own, finished: None, _locks: locks };
         let Some(plan) = read_plan(&exchange.staging.member)? else {
             return Ok(exchange);
         };
@@ -124,9 +114,7 @@ impl Exchange {
             [member, wal].iter().all(|path| path.symlink_metadata().is_err())
         };
         let mut suffixes = std::iter::once(reason.to_owned()).chain(numbered);
-        suffixes
-            .find(is_free)
-            .expect("a directory has finitely many entries")
+        suffixes.find(is_free).expect("a directory has finitely many entries")
     }
 
     /// Whether the member has any file.
@@ -139,11 +127,8 @@ impl Exchange {
     pub(super) fn commit(self, moves: Moves) -> Result<(), Fault> {
         self.give_staged()?;
         fail_point!("exchangeBeforePlan");
-        let mut plan = Plan {
-            phase: Phase::Planned,
-            moves,
-            has_separate_wal: self.own.separate_wal.is_some(),
-        };
+        let mut plan =
+            Plan { phase: Phase::Planned, moves, has_separate_wal: self.own.separate_wal.is_some() };
         self.save(&mut plan, Phase::Planned)?;
         self.block(&plan)?;
         self.complete(plan)
@@ -265,14 +250,8 @@ impl Exchange {
             self.vacate(&plan)?;
             self.save(&mut plan, Phase::Installing)?;
         }
-        let staged = [
-            staging.database(),
-            staging.member.join(PLAN),
-            staging.member.join(COMMAND),
-        ];
-        move_entries(&staging.member, &own.member, &|path| {
-            !staged.iter().any(|staged| staged == path)
-        })?;
+        let staged = [staging.database(), staging.member.join(PLAN), staging.member.join(COMMAND)];
+        move_entries(&staging.member, &own.member, &|path| !staged.iter().any(|staged| staged == path))?;
         if own.separate_wal.is_some() {
             move_entries(&staging.wal, &own.wal, &|_| true)?;
         }
@@ -295,12 +274,7 @@ impl Exchange {
                 move_entries(&own.wal, &kept.wal, &is_log)?;
             }
         }
-        let Some(source) = plan
-            .moves
-            .take_from
-            .as_ref()
-            .map(|suffix| staging.with_suffix(suffix))
-        else {
+        let Some(source) = plan.moves.take_from.as_ref().map(|suffix| staging.with_suffix(suffix)) else {
             return Ok(());
         };
         let separate = own.separate_wal.as_ref().map(|_| (&source.wal, &staging.wal));
@@ -410,9 +384,7 @@ fn move_entries(from: &Path, to: &Path, select: &dyn Fn(&Path) -> bool) -> Resul
 /// files. That is the directory's owner, unless root can write there without its capabilities, as in a
 /// container's new volume.
 fn user_of_empty(data_dir: &Path) -> Result<(u32, u32), Fault> {
-    let directory = data_dir
-        .metadata()
-        .map_err(|error| Fault::io("look up", data_dir, error))?;
+    let directory = data_dir.metadata().map_err(|error| Fault::io("look up", data_dir, error))?;
     let roots_bits = if directory.gid() == 0 { 0o070 } else { 0o007 };
     Ok(match directory.mode() & roots_bits == roots_bits {
         true => (0, 0),

@@ -26,14 +26,10 @@ use kelson_storage::error::Fault;
 
 /// Returns a fault that says why `path` cannot be used.
 fn unusable(path: &Path, what: impl Into<String>) -> Fault {
-    Fault::Unusable {
-        path: path.to_owned(),
-        what: what.into(),
-    }
+    Fault::Unusable { path: path.to_owned(), what: what.into() }
 }
 
 /// Whether `path` exists. A failed lookup is an error.
 fn exists(path: &Path) -> Result<bool, Fault> {
-    path.try_exists()
-        .map_err(|error| Fault::io("look up", path, error))
+    path.try_exists().map_err(|error| Fault::io("look up", path, error))
 }

@@ -29,9 +29,7 @@ const INDEX_FILE_LAG_ROWS: u64 = 20_000;
 /// Whether the cluster that wrote `header` runs etcd 3.4 or 3.5.
 pub(crate) fn is_before_3_6(header: &Header) -> bool {
     let by_storage = header.storage_version.is_none();
-    header
-        .cluster_version
-        .map_or(by_storage, |version| version < (3, 6))
+    header.cluster_version.map_or(by_storage, |version| version < (3, 6))
 }
 
 /// A store at some entry of etcd's log. It has no members.
@@ -70,10 +68,7 @@ impl Replay {
 
     /// Opens the store at `path`.
     pub fn open(path: &Path, lease_ttl_min: i64) -> Result<Self, Fault> {
-        let options = StoreOptions {
-            database: path.to_owned(),
-            cache: CacheBudget::of(CACHE_BYTES as u64),
-        };
+        let options = StoreOptions { database: path.to_owned(), cache: CacheBudget::of(CACHE_BYTES as u64) };
         let store = Store::open(Arc::new(RealDisk::new()), options)?;
         if store.applied().is_none() || !store.reader().members().is_empty() {
             return Err(Fault::damaged(path, 0, "it is not a copy of etcd's data"));
@@ -119,19 +114,10 @@ impl Replay {
             return self.store.apply_blank(position);
         };
         // No member has the id 0.
-        let id = CommandId {
-            origin: 0,
-            session: 0,
-            seq: position.index,
-        };
+        let id = CommandId { origin: 0, session: 0, seq: position.index };
         self.has_background_work |= matches!(command.inner(), Command::Compact { .. });
-        let proposal = Proposal {
-            id,
-            low: id.seq,
-            command,
-        };
-        self.store
-            .apply_batch(position, &encode_batch([&proposal]), &mut ())?;
+        let proposal = Proposal { id, low: id.seq, command };
+        self.store.apply_batch(position, &encode_batch([&proposal]), &mut ())?;
         if self.reader.unwritten_bytes() > CACHE_BYTES {
             self.checkpointer.step(false)?;
         }
@@ -188,10 +174,7 @@ pub(super) fn import_warning(
 ) -> Result<(), Fault> {
     let leases = etcd::import(source, Arc::new(RealDisk::new()), path, import, progress)?.missing_leases;
     if leases > 0 {
-        warn!(
-            leases,
-            "keys refer to leases that etcd has lost; created them with the maximum TTL"
-        );
+        warn!(leases, "keys refer to leases that etcd has lost; created them with the maximum TTL");
     }
     Ok(())
 }

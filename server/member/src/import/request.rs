@@ -152,10 +152,7 @@ impl Logged {
             return Ok(Some(self.command));
         }
         // etcd voids credentials with every auth change, but only where it checks a key.
-        let is_current = self
-            .sender
-            .as_ref()
-            .is_some_and(|sender| sender.revision >= auth.revision());
+        let is_current = self.sender.as_ref().is_some_and(|sender| sender.revision >= auth.revision());
         let sender = self.sender.map(|sender| Actor::named(sender.name));
         let is_allowed = store.authorize(sender.as_ref(), &self.command).is_ok();
         let is_permitted = match &self.command {
@@ -172,9 +169,7 @@ impl Logged {
                 true
             }
             Command::LeaseRevoke { .. } if !is_current && auth.check_root(sender.as_ref()).is_ok() => {
-                return Err(Doubt::Keys(
-                    "is a revocation that only some releases of etcd permit",
-                ));
+                return Err(Doubt::Keys("is a revocation that only some releases of etcd permit"));
             }
             Command::LeaseRevoke { .. } => is_current && is_allowed,
             _ => is_allowed,
@@ -197,10 +192,7 @@ impl Logged {
 }
 
 fn as_root(command: Command) -> Command {
-    Command::AsUser {
-        actor: Actor::named(ROOT),
-        command: Box::new(command),
-    }
+    Command::AsUser { actor: Actor::named(ROOT), command: Box::new(command) }
 }
 
 /// Returns the part of `txn` whose permissions every release of etcd checks. Older ones skip nested
@@ -209,10 +201,7 @@ fn always_checked(txn: &Txn) -> Command {
     let part = |operations: &[TxnOp]| {
         let checked = operations.iter().filter_map(|operation| match operation {
             TxnOp::Txn(_) => None,
-            TxnOp::Put(put) => Some(TxnOp::Put(Put {
-                key: put.key.clone(),
-                ..Put::default()
-            })),
+            TxnOp::Put(put) => Some(TxnOp::Put(Put { key: put.key.clone(), ..Put::default() })),
             other => Some(other.clone()),
         });
         checked.collect()
@@ -228,21 +217,13 @@ fn always_checked(txn: &Txn) -> Command {
 /// the sentence "the entry ...".
 pub(super) fn request_of(entry: Bytes) -> Result<Option<Logged>, String> {
     let undecodable = |error| format!("cannot be decoded ({error})");
-    if entry.is_empty()
-        || V2Request::decode(entry.clone())
-            .map_err(undecodable)?
-            .method
-            .is_some()
-    {
+    if entry.is_empty() || V2Request::decode(entry.clone()).map_err(undecodable)?.method.is_some() {
         return Ok(None);
     }
     let InternalRaftRequest { header, request } = InternalRaftRequest::decode(entry).map_err(undecodable)?;
     let sender = header
         .filter(|header| header.auth_revision != 0)
-        .map(|header| Actor {
-            name: header.username.into(),
-            revision: header.auth_revision,
-        });
+        .map(|header| Actor { name: header.username.into(), revision: header.auth_revision });
     let command = match request.ok_or("is of an unknown kind")? {
         // etcd 3.4 logs passwords in plain text, and hashes them at apply.
         Request::UserAdd(add) if has_password(&add) && add.hashed_password.is_empty() => {
@@ -261,11 +242,7 @@ fn to_change(request: Request) -> Option<AuthChange> {
     match request {
         Request::Enable(_) => Some(AuthChange::Enable { token_key: None }),
         Request::UserAdd(add) => Some(AuthChange::UserAdd {
-            hash: if has_password(&add) {
-                Some(hashed_password(&add.hashed_password).ok()?)
-            } else {
-                None
-            },
+            hash: if has_password(&add) { Some(hashed_password(&add.hashed_password).ok()?) } else { None },
             user: add.name,
         }),
         Request::UserChangePassword(change) => Some(AuthChange::UserChangePassword {
@@ -290,17 +267,9 @@ fn to_command(request: Request) -> Result<Option<Command>, ClientError> {
         Request::DeleteRange(delete) => Command::DeleteRange(convert::delete_range(delete)?),
         // etcd has checked the transaction against its own limit.
         Request::Txn(txn) => Command::Txn(convert::txn(txn, usize::MAX)?),
-        Request::Compaction(compaction) => Command::Compact {
-            revision: compaction.revision,
-        },
-        Request::LeaseGrant(grant) if grant.id != 0 => Command::LeaseGrant {
-            id: grant.id,
-            ttl: grant.ttl,
-        },
-        Request::LeaseRevoke(revoke) => Command::LeaseRevoke {
-            id: revoke.id,
-            expiry_term: None,
-        },
+        Request::Compaction(compaction) => Command::Compact { revision: compaction.revision },
+        Request::LeaseGrant(grant) if grant.id != 0 => Command::LeaseGrant { id: grant.id, ttl: grant.ttl },
+        Request::LeaseRevoke(revoke) => Command::LeaseRevoke { id: revoke.id, expiry_term: None },
         Request::Alarm(alarm) => Command::Alarm {
             action: convert::alarm_action(alarm.action)?,
             member: alarm.member_id,
@@ -322,21 +291,12 @@ mod tests {
     fn an_auth_change_keeps_its_sender_and_its_hash() {
         let header = b"\xa2\x06\x08\x12\x04root\x18\x05";
         let user_add = b"\xe2\x44\x09\x0a\x01u\x22\x04aA==";
-        let change = AuthChange::UserAdd {
-            user: "u".into(),
-            hash: Some(Secret::new(b"h")),
-        };
+        let change = AuthChange::UserAdd { user: "u".into(), hash: Some(Secret::new(b"h")) };
         let logged = Logged {
             command: Command::Auth(Box::new(change)),
-            sender: Some(Actor {
-                name: "root".into(),
-                revision: 5,
-            }),
+            sender: Some(Actor { name: "root".into(), revision: 5 }),
         };
-        assert_eq!(
-            request_of([&header[..], user_add].concat().into()),
-            Ok(Some(logged))
-        );
+        assert_eq!(request_of([&header[..], user_add].concat().into()), Ok(Some(logged)));
     }
 
     #[test]
@@ -345,18 +305,9 @@ mod tests {
             request_of(Bytes::from_static(bytes)).map(|logged| logged.map(|logged| logged.command))
         };
         let header_and_revoke = b"\xa2\x06\x02\x08\x01\x4a\x02\x08\x07";
-        assert_eq!(
-            of(header_and_revoke),
-            Ok(Some(Command::LeaseRevoke {
-                id: 7,
-                expiry_term: None
-            }))
-        );
+        assert_eq!(of(header_and_revoke), Ok(Some(Command::LeaseRevoke { id: 7, expiry_term: None })));
         let (bare_v2, auth_status) = (b"\x08\x01\x12\x03PUT\x1a\x01/\x22\x01v\x28\x00", b"\xaa\x3f\x00");
-        assert_eq!(
-            [of(b""), of(bare_v2), of(auth_status)],
-            [Ok(None), Ok(None), Ok(None)]
-        );
+        assert_eq!([of(b""), of(bare_v2), of(auth_status)], [Ok(None), Ok(None), Ok(None)]);
         let (user_add, empty_put) = (b"\xe2\x44\x00", b"\x22\x00");
         assert!(of(user_add).unwrap_err().contains("not hashed"));
         assert!(of(empty_put).unwrap_err().contains("is invalid"));

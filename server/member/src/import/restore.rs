@@ -45,12 +45,8 @@ impl Restore {
         staging.encoding = encoding;
         let targets = staging.separate_wal.iter().chain([&staging.data_dir]);
         let missing = targets.flat_map(|target| target.ancestors().take_while(|path| !path.exists()));
-        let mut restore = Self {
-            created: missing.map(Path::to_owned).collect(),
-            staging,
-            lock: None,
-            exchange: None,
-        };
+        let mut restore =
+            Self { created: missing.map(Path::to_owned).collect(), staging, lock: None, exchange: None };
         create_own_directory(&restore.staging.data_dir)?;
         if replaces {
             let exchange = restore.exchange.insert(Exchange::claim(restore.staging.clone())?);
@@ -91,10 +87,7 @@ impl Restore {
         });
         let members: Vec<_> = members.collect();
         // The position that etcdutl gives the data, so that each member of a cluster can use either tool.
-        let position = LogPosition {
-            term: 1,
-            index: members.len() as u64,
-        };
+        let position = LogPosition { term: 1, index: members.len() as u64 };
         let import = Import {
             position,
             membership: encode_membership(&members).expect("a bootstrap has voters"),
@@ -110,17 +103,8 @@ impl Restore {
             digest.map_or(Ok(()), |digest| digest.join().expect("the check does not panic"))?;
             imported
         })?;
-        let identity = Identity {
-            member_id: cluster.member_id,
-            cluster_id: cluster.cluster_id,
-        };
-        self.staging.complete(
-            identity,
-            Some(LogStart {
-                after: position,
-                term: position.term,
-            }),
-        )?;
+        let identity = Identity { member_id: cluster.member_id, cluster_id: cluster.cluster_id };
+        self.staging.complete(identity, Some(LogStart { after: position, term: position.term }))?;
         let kept = self.install()?;
         self.created.clear();
         Ok((imported, kept))
@@ -131,21 +115,13 @@ impl Restore {
             return self.staging.install().map(|()| None);
         };
         let keep_as = exchange.has_files()?.then(|| exchange.free_suffix(REPLACED));
-        let kept = keep_as
-            .as_ref()
-            .map(|suffix| self.staging.with_suffix(suffix).member);
+        let kept = keep_as.as_ref().map(|suffix| self.staging.with_suffix(suffix).member);
         let take_from = None;
         exchange.commit(Moves { keep_as, take_from }).map(|()| kept)
     }
 
     fn check_empty(&self) -> Result<(), Fault> {
-        let Staging {
-            data_dir,
-            separate_wal,
-            member,
-            wal,
-            ..
-        } = &self.staging;
+        let Staging { data_dir, separate_wal, member, wal, .. } = &self.staging;
         let moved = self.moved_wal_files()?;
         for directory in [data_dir].into_iter().chain(separate_wal) {
             // A volume's root has `lost+found`, and `--wal-dir` can be inside the data directory.
@@ -168,22 +144,13 @@ impl Restore {
 
     /// Returns the files that an interrupted installation has already moved into a separate WAL directory.
     fn moved_wal_files(&self) -> Result<Vec<PathBuf>, Fault> {
-        let Staging {
-            separate_wal,
-            member,
-            wal,
-            ..
-        } = &self.staging;
+        let Staging { separate_wal, member, wal, .. } = &self.staging;
         let mut files = match separate_wal {
             Some(wal_dir) if exists(member)? && exists(wal)? => entries(wal_dir)?,
             _ => Vec::new(),
         };
         let is_ours = |name: &str| is_wal_file(name) || name == "lock";
-        files.retain(|path| {
-            path.file_name()
-                .and_then(|name| name.to_str())
-                .is_some_and(is_ours)
-        });
+        files.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(is_ours));
         Ok(files)
     }
 

@@ -62,11 +62,9 @@ impl Anchor {
     /// history.
     pub fn of(LogPosition { term, index }: LogPosition, payload: &Payload) -> Option<Self> {
         match payload {
-            Payload::Request(bytes) if !bytes.is_empty() => Some(Self {
-                index,
-                term,
-                checksum: checksum(bytes),
-            }),
+            Payload::Request(bytes) if !bytes.is_empty() => {
+                Some(Self { index, term, checksum: checksum(bytes) })
+            }
             _ => None,
         }
     }
@@ -78,27 +76,17 @@ impl Anchor {
 }
 
 fn checksum(bytes: &[u8]) -> u64 {
-    u64::from_be_bytes(
-        *digest(&SHA256, bytes)
-            .as_ref()
-            .first_chunk()
-            .expect("SHA-256 has 32 bytes"),
-    )
+    u64::from_be_bytes(*digest(&SHA256, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 impl State {
     /// Returns the state of a new copy of the member with these `ids`.
     pub fn new(ids: (u64, u64)) -> Self {
-        Self {
-            version: FORMAT_VERSION,
-            ids,
-            ..Self::default()
-        }
+        Self { version: FORMAT_VERSION, ids, ..Self::default() }
     }
 
     pub fn digest(&self) -> Option<ContentDigest> {
-        self.digest
-            .map(|(compacted, revision, sum)| ContentDigest::new(compacted, revision, sum))
+        self.digest.map(|(compacted, revision, sum)| ContentDigest::new(compacted, revision, sum))
     }
 
     pub fn set_digest(&mut self, digest: ContentDigest) {
@@ -109,14 +97,9 @@ impl State {
     pub fn objection(&self, ids: (u64, u64)) -> Option<String> {
         let (cluster, member) = self.ids;
         if self.ids != ids {
-            return Some(format!(
-                "it is a copy of member {member:x} of cluster {cluster:x}"
-            ));
+            return Some(format!("it is a copy of member {member:x} of cluster {cluster:x}"));
         }
-        let difference = self
-            .difference
-            .as_ref()
-            .map(|what| format!("it differs from etcd: {what}"));
+        let difference = self.difference.as_ref().map(|what| format!("it differs from etcd: {what}"));
         let is_ready = self.is_compared && self.anchor.is_some();
         difference.or_else(|| (!is_ready).then(|| "it has not been compared with etcd yet".to_owned()))
     }
@@ -129,9 +112,7 @@ impl State {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (json, sum) = str::from_utf8(bytes).ok()?.split_once('\n')?;
         (u64::from_str_radix(sum.trim_end(), 16) == Ok(checksum(json.as_bytes()))).then_some(())?;
-        serde_json::from_str(json)
-            .ok()
-            .filter(|state: &Self| state.version == FORMAT_VERSION)
+        serde_json::from_str(json).ok().filter(|state: &Self| state.version == FORMAT_VERSION)
     }
 }
 
@@ -144,10 +125,7 @@ pub struct ShadowDir {
 impl ShadowDir {
     /// Computes the paths. Nothing is created.
     pub fn new(path: &Path) -> Self {
-        Self {
-            path: path.to_owned(),
-            state: SmallFile::new(Arc::new(RealDisk::new()), path.join("state")),
-        }
+        Self { path: path.to_owned(), state: SmallFile::new(Arc::new(RealDisk::new()), path.join("state")) }
     }
 
     /// Locks the directory against shadows and adoptions until the file is closed. Returns `None` if one has
@@ -179,10 +157,7 @@ impl ShadowDir {
             name.starts_with("state") || ["copy", "etcd.snapshot", "lost+found"].contains(&&*name)
         };
         if let Some(foreign) = super::staging::entries(&own)?.iter().find(|path| !is_own(path)) {
-            return Err(unusable(
-                foreign,
-                "a shadow needs a directory of its own, and did not write this",
-            ));
+            return Err(unusable(foreign, "a shadow needs a directory of its own, and did not write this"));
         }
         super::staging::create_own_directory(&own)
     }
@@ -205,10 +180,7 @@ impl ShadowDir {
     /// Returns the state; `None` if there is no copy.
     pub fn read(&self) -> Result<Option<State>, Fault> {
         let corrupt = || Fault::damaged(self.state.path(), 0, "it is corrupt, or of a later release");
-        self.state
-            .read()?
-            .map(|bytes| State::decode(&bytes).ok_or_else(corrupt))
-            .transpose()
+        self.state.read()?.map(|bytes| State::decode(&bytes).ok_or_else(corrupt)).transpose()
     }
 
     /// Replaces the state durably. The store must be durable up to all that it says.
@@ -234,12 +206,7 @@ impl ShadowDir {
     pub fn seal(&self) -> Result<[u64; 4], Fault> {
         let file =
             fs::metadata(self.database()).map_err(|error| Fault::io("look up", &self.database(), error))?;
-        Ok([
-            file.ino(),
-            file.size(),
-            file.ctime().cast_unsigned(),
-            file.ctime_nsec().cast_unsigned(),
-        ])
+        Ok([file.ino(), file.size(), file.ctime().cast_unsigned(), file.ctime_nsec().cast_unsigned()])
     }
 }
 
@@ -252,20 +219,14 @@ mod tests {
     #[test]
     fn version_1_is_read_and_every_changed_bit_is_noticed() {
         let state = State::decode(VERSION_1.as_bytes()).unwrap();
-        assert_eq!(
-            (state.ids, state.digest()),
-            ((9, 7), Some(ContentDigest::new(2, 5, 77)))
-        );
+        assert_eq!((state.ids, state.digest()), ((9, 7), Some(ContentDigest::new(2, 5, 77))));
         assert_eq!(state.encode(), VERSION_1);
         assert_eq!(state.objection((9, 7)), None);
         assert!(state.objection((9, 8)).is_some());
         for bit in 0..8 * VERSION_1.len() {
             let mut bytes = VERSION_1.as_bytes().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(
-                State::decode(&bytes).is_none_or(|read| read == state),
-                "bit {bit}"
-            );
+            assert!(State::decode(&bytes).is_none_or(|read| read == state), "bit {bit}");
         }
     }
 }

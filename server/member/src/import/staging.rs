@@ -52,20 +52,12 @@ impl Staging {
                 Err(_) => (wal_dir.join(format!("wal.{suffix}")), Some(wal_dir)),
             },
         };
-        Ok(Self {
-            data_dir,
-            separate_wal,
-            member,
-            wal,
-            encoding: Encoding::default(),
-        })
+        Ok(Self { data_dir, separate_wal, member, wal, encoding: Encoding::default() })
     }
 
     /// Returns the paths of the directories `member.<suffix>` and `wal.<suffix>` of the same member.
     pub(crate) fn with_suffix(&self, suffix: &str) -> Self {
-        self.renamed(&format!("member.{suffix}"), |wal_dir| {
-            wal_dir.join(format!("wal.{suffix}"))
-        })
+        self.renamed(&format!("member.{suffix}"), |wal_dir| wal_dir.join(format!("wal.{suffix}")))
     }
 
     /// Returns the paths that the member has once it is installed.
@@ -79,11 +71,7 @@ impl Staging {
             Some(wal_dir) => separate(wal_dir),
             None => member.join(self.wal.strip_prefix(&self.member).expect("the WAL is inside")),
         };
-        Self {
-            member,
-            wal,
-            ..self.clone()
-        }
+        Self { member, wal, ..self.clone() }
     }
 
     /// Returns the disk on which the files are built.
@@ -131,13 +119,7 @@ impl Staging {
     pub(crate) fn complete(&self, identity: Identity, start: Option<LogStart>) -> Result<(), Fault> {
         sync_directory(&self.member.join("snap"))?;
         fail_point!("importAfterDatabase");
-        create_log(
-            self.disk(),
-            &self.wal,
-            identity.cluster_id,
-            identity.member_id,
-            start,
-        )?;
+        create_log(self.disk(), &self.wal, identity.cluster_id, identity.member_id, start)?;
         data_dir::write_wal_id(&RealDisk::new(), &self.member, &self.wal)
             .map_err(|error| Fault::io("write the id of", &self.wal, error))?;
         data_dir::write_identity(&RealDisk::new(), &self.member, identity, true, start.is_none())
@@ -169,20 +151,14 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Fault> {
     });
     let resolved = resolved.unwrap_or(absolute);
     if resolved.components().any(|part| part == Component::ParentDir) {
-        return Err(unusable(
-            path,
-            "the path has `..` after a directory that does not exist",
-        ));
+        return Err(unusable(path, "the path has `..` after a directory that does not exist"));
     }
     Ok(resolved)
 }
 
 /// Durably moves the files whose names `select` accepts from one directory to another.
 pub(super) fn move_files(from: &Path, to: &Path, select: impl Fn(&str) -> bool) -> Result<(), Fault> {
-    for name in RealDisk::new()
-        .list(from)
-        .map_err(|error| Fault::io("list", from, error))?
-    {
+    for name in RealDisk::new().list(from).map_err(|error| Fault::io("list", from, error))? {
         if select(&name) {
             rename(&from.join(&name), &to.join(&name))?;
             fail_point!("importAfterMoveSegment");
@@ -203,16 +179,12 @@ pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, Fault> {
 
 /// Durably creates `path` and its missing parents.
 pub(super) fn create_directory(path: &Path) -> Result<(), Fault> {
-    RealDisk::new()
-        .create_directory(path)
-        .map_err(|error| Fault::io("create directory", path, error))
+    RealDisk::new().create_directory(path).map_err(|error| Fault::io("create directory", path, error))
 }
 
 /// As [`create_directory`], for a directory that the user has named.
 pub(super) fn create_own_directory(path: &Path) -> Result<(), Fault> {
-    RealDisk::new()
-        .create_own_directory(path)
-        .map_err(|error| Fault::io("create directory", path, error))
+    RealDisk::new().create_own_directory(path).map_err(|error| Fault::io("create directory", path, error))
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Fault> {
@@ -220,7 +192,5 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Fault> {
 }
 
 pub(super) fn sync_directory(path: &Path) -> Result<(), Fault> {
-    RealDisk::new()
-        .sync_directory(path)
-        .map_err(|error| Fault::io("sync directory", path, error))
+    RealDisk::new().sync_directory(path).map_err(|error| Fault::io("sync directory", path, error))
 }

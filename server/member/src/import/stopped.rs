@@ -31,11 +31,7 @@ pub(super) fn lock(own: &Staging) -> Result<Vec<File>, Fault> {
     }
     try_lock(&own.wal.join("lock"))?;
     // `--wal-dir` may be that of another member. etcd holds a record lock on its newest segments.
-    let is_etcds = |path: &&Path| {
-        path.file_name()
-            .and_then(|name| name.to_str())
-            .is_some_and(is_segment)
-    };
+    let is_etcds = |path: &&Path| path.file_name().and_then(|name| name.to_str()).is_some_and(is_segment);
     for path in entries(&own.wal)?.iter().map(AsRef::as_ref).filter(is_etcds) {
         let try_record_lock = |file| fcntl_lock(file, FlockOperation::NonBlockingLockShared);
         if let Ok(Err(Errno::AGAIN | Errno::ACCESS)) = File::open(path).map(try_record_lock) {

@@ -69,9 +69,7 @@ async fn clear<H: Host>(shared: &Shared<H>, mut waiting: Vec<Clearing>) -> Optio
     let mut ids: Vec<i64> = waiting.iter().map(|clearing| clearing.id).collect();
     ids.sort_unstable();
     ids.dedup();
-    let (_, committed) = confirm::leadership(&shared.host)
-        .await
-        .filter(|(led, _)| *led == term)?;
+    let (_, committed) = confirm::leadership(&shared.host).await.filter(|(led, _)| *led == term)?;
     shared.host.refresh(term).await?;
     // A renewal waits for any clearing that is not committed. So with a needless one, two renewals of a lease
     // would keep each other waiting.
@@ -130,9 +128,6 @@ async fn may_write<H: Host>(host: &H, term: u64) -> Option<()> {
 
 /// Returns `None` if the entry is not known to be committed.
 async fn commit<H: Host>(host: &H, term: u64, leases: Vec<(i64, LeaseCheckpoint)>) -> Option<()> {
-    let committing = timeout(
-        host.request_timeout(),
-        host.commit_lease_checkpoints(term, leases),
-    );
+    let committing = timeout(host.request_timeout(), host.commit_lease_checkpoints(term, leases));
     committing.await.ok()?.then_some(())
 }

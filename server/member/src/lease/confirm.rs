@@ -57,11 +57,7 @@ pub(crate) async fn run_rounds<H: Host>(
 async fn round<H: Host>(host: &H) -> Confirmation {
     let (term, committed) = leadership(host).await.ok_or(LeaseError::NotPrimary)?;
     let last = host.refresh(term).await.ok_or(LeaseError::NotPrimary)?;
-    Ok(Confirmed {
-        term,
-        committed,
-        last,
-    })
+    Ok(Confirmed { term, committed, last })
 }
 
 /// Returns the term and the commit index if a quorum confirms that this member leads.

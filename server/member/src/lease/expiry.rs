@@ -90,10 +90,7 @@ impl Expiry {
     /// Creates deadlines that call for a checkpoint of each lease at the latest when it has not been renewed
     /// for `interval`.
     pub(crate) fn new(interval: Option<Duration>) -> Self {
-        Self {
-            interval,
-            ..Self::default()
-        }
+        Self { interval, ..Self::default() }
     }
 
     /// Returns the term for which deadlines are tracked.
@@ -163,13 +160,9 @@ impl Expiry {
     /// Fills `due` and `idle` from `leases`. Both sets are sorted, so the order of the map has no effect.
     fn rebuild_queues(&mut self) {
         let leases = self.leases.iter();
-        let waiting = leases
-            .clone()
-            .filter(|(_, tracked)| tracked.stage != Stage::Proposed);
+        let waiting = leases.clone().filter(|(_, tracked)| tracked.stage != Stage::Proposed);
         self.due = waiting.map(|(id, tracked)| (tracked.due(), *id)).collect();
-        self.idle = leases
-            .filter_map(|(id, tracked)| Some((tracked.idle_at?, *id)))
-            .collect();
+        self.idle = leases.filter_map(|(id, tracked)| Some((tracked.idle_at?, *id))).collect();
     }
 
     /// Records that this member leads `term`. Renewals of earlier terms then no longer override checkpoints,
@@ -328,9 +321,7 @@ impl Expiry {
             self.idle.remove(&(at, id));
             // Counted from the due time, so that the steps do not drift. It never lies in the past, or a
             // backlog of old leases would keep newer ones from their turn forever.
-            tracked.idle_at = tracked
-                .next_checkpoint(self.interval, at)
-                .map(|next| next.max(now));
+            tracked.idle_at = tracked.next_checkpoint(self.interval, at).map(|next| next.max(now));
             self.idle.extend(tracked.idle_at.map(|at| (at, id)));
             if tracked.deadline > now && !is_contested(id) {
                 tracked.has_checkpoint = true;
@@ -428,11 +419,7 @@ impl Tracked {
 fn deadline(now: Instant, ttl: i64) -> Instant {
     // Mutant: an administrator who sets the clock ends leases, or makes them last.
     #[cfg(feature = "mutants")]
-    let now = if mutant!("lease-on-wall-clock") {
-        on_the_wall_clock(now)
-    } else {
-        now
-    };
+    let now = if mutant!("lease-on-wall-clock") { on_the_wall_clock(now) } else { now };
     // Imported data may hold a TTL that no grant would accept, and the sum must not overflow.
     now + Duration::from_secs(ttl.clamp(0, LEASE_TTL_SECONDS_MAX).unsigned_abs())
 }

@@ -54,10 +54,7 @@ pub(crate) struct NodeHost {
 
 impl NodeHost {
     pub(crate) fn new(node: Node) -> Self {
-        Self {
-            node,
-            unapplied: Arc::default(),
-        }
+        Self { node, unapplied: Arc::default() }
     }
 }
 
@@ -92,9 +89,7 @@ impl Host for NodeHost {
 
     fn forecast(&self, id: i64, committed: u64, horizon: u64) -> LeaseForecast {
         let unapplied = self.unapplied.lock();
-        self.node
-            .reader()
-            .lease_forecast(&unapplied, id, committed, horizon)
+        self.node.reader().lease_forecast(&unapplied, id, committed, horizon)
     }
 
     fn has_revocation(&self, id: i64) -> bool {
@@ -103,9 +98,7 @@ impl Host for NodeHost {
 
     fn checkpoint_after_log(&self, id: i64, committed: u64) -> Option<i64> {
         let unapplied = self.unapplied.lock();
-        self.node
-            .reader()
-            .lease_checkpoint_forecast(&unapplied, id, committed)
+        self.node.reader().lease_checkpoint_forecast(&unapplied, id, committed)
     }
 
     fn level_after_log(&self) -> Option<FeatureLevel> {

@@ -45,8 +45,7 @@ impl LeaseState {
         if self.waiting.len() == self.waiting.capacity() {
             // A lease that survives wakes no request, so its abandoned waits are dropped before the map
             // grows.
-            self.waiting
-                .retain(|_, waiting| waiting.iter().any(|other| !other.is_closed()));
+            self.waiting.retain(|_, waiting| waiting.iter().any(|other| !other.is_closed()));
         }
         let waiting = self.waiting.entry(id).or_default();
         waiting.retain(|other| !other.is_closed());
@@ -159,17 +158,12 @@ pub(crate) fn start<H: Host>(
     let shared = Arc::new(Shared {
         changes: Mutex::new(host.lease_changes()),
         host,
-        state: Mutex::new(LeaseState {
-            expiry: Expiry::new(checkpoint_interval),
-            waiting: HashMap::new(),
-        }),
+        state: Mutex::new(LeaseState { expiry: Expiry::new(checkpoint_interval), waiting: HashMap::new() }),
         counters: Counters::default(),
         rounds,
         clearings,
     });
-    let service = Service {
-        shared: Arc::downgrade(&shared),
-    };
+    let service = Service { shared: Arc::downgrade(&shared) };
     shared.host.serve_leader(Arc::new(service));
     let expiring = ExpiryTask::new(shared.clone());
     let running = shared.clone();
@@ -189,28 +183,16 @@ pub(crate) fn start<H: Host>(
 impl<H: Host> Shared<H> {
     /// Renews lease `id` on the leader.
     pub(crate) async fn keep_alive(&self, id: i64) -> Result<KeepAliveAnswer, LeaseError> {
-        let request = Request {
-            id,
-            is_time_to_live: false,
-            keys: false,
-        };
+        let request = Request { id, is_time_to_live: false, keys: false };
         let reply = self.send(request).await?;
         Ok(KeepAliveAnswer { ttl: reply.ttl })
     }
 
     /// Returns the remaining TTL of lease `id` from the leader.
     pub(crate) async fn time_to_live(&self, id: i64, keys: bool) -> Result<TimeToLiveAnswer, LeaseError> {
-        let request = Request {
-            id,
-            is_time_to_live: true,
-            keys,
-        };
+        let request = Request { id, is_time_to_live: true, keys };
         let reply = self.send(request).await?;
-        Ok(TimeToLiveAnswer {
-            ttl_left: reply.ttl,
-            granted_ttl: reply.granted_ttl,
-            keys: reply.keys,
-        })
+        Ok(TimeToLiveAnswer { ttl_left: reply.ttl, granted_ttl: reply.granted_ttl, keys: reply.keys })
     }
 
     /// Returns the ids of all leases, by deadline if this member leads.
@@ -273,11 +255,7 @@ impl<H: Host> Shared<H> {
         }
         // Later commands are concurrent with the request. If they counted, a user could stall it forever with
         // revocations that apply denies.
-        let horizon = if request.is_time_to_live {
-            log.committed
-        } else {
-            log.last
-        };
+        let horizon = if request.is_time_to_live { log.committed } else { log.last };
         loop {
             let attempt = match request.is_time_to_live {
                 true => self.remaining_ttl(request, log),
@@ -347,10 +325,7 @@ impl<H: Host> Shared<H> {
             LeaseForecast::Exists(ttl) => (ttl, state.expiry.remaining(id, Instant::now())),
             LeaseForecast::Granted(ttl) => (ttl, None),
             LeaseForecast::Gone => {
-                return Ok(Attempt::Served(Reply {
-                    ttl: -1,
-                    ..Reply::default()
-                }));
+                return Ok(Attempt::Served(Reply { ttl: -1, ..Reply::default() }));
             }
             _ => return Ok(Attempt::Undecided(state.end_of(id))),
         };

@@ -123,10 +123,7 @@ impl<H: Host> ExpiryTask<H> {
         let (now, election_timeout) = (Instant::now(), self.shared.host.election_timeout());
         let paused = now - std::mem::replace(&mut self.ran_at, now);
         if self.is_ticking && paused > OUTAGE_TIMEOUTS * election_timeout {
-            warn!(
-                ?paused,
-                "this member did not run for a while; extending all leases by that time"
-            );
+            warn!(?paused, "this member did not run for a while; extending all leases by that time");
             let expiry = &mut self.shared.state.lock().expiry;
             expiry.resume_after_pause(now, paused, election_timeout);
             // With millions of leases, that work must not count as the next pause.
@@ -162,16 +159,10 @@ impl<H: Host> ExpiryTask<H> {
             return true;
         }
         let leases = self.shared.host.leases();
-        info!(
-            term = status.term,
-            leases = leases.len(),
-            "tracking lease expiry as the new leader"
-        );
+        info!(term = status.term, leases = leases.len(), "tracking lease expiry as the new leader");
         let checkpoints = self.shared.host.lease_checkpoints();
         let extension = self.shared.host.election_timeout();
-        state
-            .expiry
-            .become_leader(status.term, Instant::now(), leases, checkpoints, extension);
+        state.expiry.become_leader(status.term, Instant::now(), leases, checkpoints, extension);
         false
     }
 
@@ -190,10 +181,7 @@ impl<H: Host> ExpiryTask<H> {
         match change {
             LeaseChange::Granted { id, ttl } => {
                 counters.granted.fetch_add(1, Ordering::Relaxed);
-                counters
-                    .ttls
-                    .0
-                    .observe(std::time::Duration::from_secs(ttl.unsigned_abs()));
+                counters.ttls.0.observe(std::time::Duration::from_secs(ttl.unsigned_abs()));
                 state.expiry.granted(id, ttl, Instant::now());
             }
             LeaseChange::Revoked { id } => {
@@ -248,12 +236,7 @@ impl<H: Host> ExpiryTask<H> {
             return;
         }
         let is_contested = |id| host.has_revocation(id);
-        let ids = self
-            .shared
-            .state
-            .lock()
-            .expiry
-            .due(confirmed_at, room, is_contested);
+        let ids = self.shared.state.lock().expiry.due(confirmed_at, room, is_contested);
         if ids.is_empty() {
             return;
         }
@@ -261,10 +244,7 @@ impl<H: Host> ExpiryTask<H> {
         debug!(count = ids.len(), term, "expiring leases");
         for id in ids {
             let host = self.shared.host.clone();
-            let command = Command::LeaseRevoke {
-                id,
-                expiry_term: Some(term),
-            };
+            let command = Command::LeaseRevoke { id, expiry_term: Some(term) };
             let proposing = async move { (id, term, host.propose(command).await) };
             self.proposals.push(proposing.boxed());
         }

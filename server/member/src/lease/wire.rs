@@ -49,20 +49,14 @@ const REFUSALS: [(u32, LeaseError); 5] = [
 impl Reply {
     /// Creates the response to a keepalive, in which a `ttl` of 0 means that the lease is gone.
     pub(crate) fn renewed(ttl: i64) -> Self {
-        Self {
-            ttl,
-            ..Self::default()
-        }
+        Self { ttl, ..Self::default() }
     }
 
     /// Encodes a response or an error.
     pub(crate) fn encode_result(result: Result<Self, LeaseError>) -> Bytes {
         let reply = result.unwrap_or_else(|error| {
             let found = REFUSALS.iter().find(|(_, refusal)| *refusal == error);
-            Self {
-                refusal: found.map_or(1, |(number, _)| *number),
-                ..Self::default()
-            }
+            Self { refusal: found.map_or(1, |(number, _)| *number), ..Self::default() }
         });
         reply.encode_to_vec().into()
     }
@@ -102,9 +96,6 @@ mod tests {
         ] {
             assert_eq!(Reply::decode_result(Reply::encode_result(result.clone())), result);
         }
-        assert_eq!(
-            Reply::decode_result(Bytes::from_static(b"\xff\xff")),
-            Err(LeaseError::NotPrimary)
-        );
+        assert_eq!(Reply::decode_result(Bytes::from_static(b"\xff\xff")), Err(LeaseError::NotPrimary));
     }
 }

@@ -40,10 +40,7 @@ pub(super) fn with_line(
                 Some(lines) => write!(line.fields, r#","suppressed-repeats":{lines}"#)
                     .expect("a String takes everything"),
             }
-            let caller = Caller(
-                metadata.file().unwrap_or_default(),
-                metadata.line().unwrap_or_default(),
-            );
+            let caller = Caller(metadata.file().unwrap_or_default(), metadata.line().unwrap_or_default());
             line.assemble(format, at, level_name(metadata), &caller);
             write(line.text.as_bytes());
         }
@@ -86,12 +83,11 @@ impl Line {
         let stamp = stamp(at, &LOCAL_ZONE);
         let text = &mut self.text;
         let written = match format {
-            LogFormat::Json => write!(
-                text,
-                r#"{{"level":"{level}","ts":"{stamp}","caller":"{caller}","msg":"#
-            )
-            .and_then(|()| push_json(text, &self.message))
-            .and_then(|()| writeln!(text, "{}{}}}", self.fields, self.error)),
+            LogFormat::Json => {
+                write!(text, r#"{{"level":"{level}","ts":"{stamp}","caller":"{caller}","msg":"#)
+                    .and_then(|()| push_json(text, &self.message))
+                    .and_then(|()| writeln!(text, "{}{}}}", self.fields, self.error))
+            }
             LogFormat::Console => {
                 let fields = self.fields.strip_prefix(',').unwrap_or(&self.fields);
                 let error = if fields.is_empty() {
@@ -113,11 +109,7 @@ impl Line {
 
     /// Where the value of `field` goes, its key written.
     fn value_of(&mut self, field: &Field) -> &mut String {
-        let part = if field.name() == "error" {
-            &mut self.error
-        } else {
-            &mut self.fields
-        };
+        let part = if field.name() == "error" { &mut self.error } else { &mut self.fields };
         part.push(',');
         push_json(part, field.name()).expect("a String takes everything");
         part.push(':');
@@ -204,11 +196,7 @@ impl fmt::Display for Caller<'_> {
 /// Formats a time since the Unix epoch as zap does.
 fn stamp(at: Duration, zone: &TimeZone) -> String {
     let time = timestamp(at).to_zoned_datetime(zone.clone());
-    let layout = if time.offset().is_zero() {
-        "%FT%T%.6fZ"
-    } else {
-        "%FT%T%.6f%z"
-    };
+    let layout = if time.offset().is_zero() { "%FT%T%.6fZ" } else { "%FT%T%.6f%z" };
     time.strftime(layout).to_string()
 }
 

@@ -90,9 +90,7 @@ pub fn start(settings: &LogSettings, rotation: Option<&LogRotation>) -> Result<(
     }
     let writer = Writer::open(settings, rotation)?;
     let queues = writer.queues.clone();
-    let subscriber = tracing_subscriber::registry()
-        .with(filter(settings.level))
-        .with(writer);
+    let subscriber = tracing_subscriber::registry().with(filter(settings.level)).with(writer);
     // A second start finds a log that works.
     if tracing::subscriber::set_global_default(subscriber).is_ok() {
         QUEUES.get_or_init(|| queues);
@@ -113,10 +111,7 @@ pub(crate) fn dropped_lines() -> u64 {
     all_queues().map(|queue| queue.dropped()).sum()
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "bounds a wait for real I/O, outside any runtime"
-)]
+#[expect(clippy::disallowed_methods, reason = "bounds a wait for real I/O, outside any runtime")]
 fn deadline_in(timeout: Duration) -> Instant {
     Instant::now() + timeout
 }
@@ -128,9 +123,7 @@ pub fn die_of_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let payload = panic.payload();
         let text = payload.downcast_ref::<String>().map(String::as_str);
-        let message = text
-            .or_else(|| payload.downcast_ref::<&str>().copied())
-            .unwrap_or_default();
+        let message = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or_default();
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         tracing::error!(target: FATAL, place, panic = message, "stopping after a panic");
         flush();
@@ -143,22 +136,14 @@ fn filter(level: LogLevel) -> Targets {
     let (own, libraries) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::INFO),
         LogLevel::Info | LogLevel::Warn => {
-            let own = if level == LogLevel::Info {
-                LevelFilter::INFO
-            } else {
-                LevelFilter::WARN
-            };
+            let own = if level == LogLevel::Info { LevelFilter::INFO } else { LevelFilter::WARN };
             (own, LevelFilter::WARN)
         }
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
         LogLevel::Fatal => (LevelFilter::OFF, LevelFilter::OFF),
     };
     // openraft warns of every attempt to reach a peer that is down; our own lines tell it once.
-    let consensus = if level == LogLevel::Debug {
-        libraries
-    } else {
-        libraries.min(LevelFilter::ERROR)
-    };
+    let consensus = if level == LogLevel::Debug { libraries } else { libraries.min(LevelFilter::ERROR) };
     Targets::new()
         .with_default(libraries)
         .with_target("openraft", consensus)
@@ -221,9 +206,7 @@ struct Sampler {
 
 impl Default for Sampler {
     fn default() -> Self {
-        Self {
-            slots: (0..SAMPLE_SLOTS).map(|_| AtomicU64::new(0)).collect(),
-        }
+        Self { slots: (0..SAMPLE_SLOTS).map(|_| AtomicU64::new(0)).collect() }
     }
 }
 
@@ -235,16 +218,10 @@ impl Sampler {
         let slot = &self.slots[usize::try_from(hash).unwrap_or(0) % SAMPLE_SLOTS];
         let second = second << 32;
         let count = |packed: u64| {
-            if packed & !0xffff_ffff == second {
-                (packed & 0xffff_ffff) + 1
-            } else {
-                1
-            }
+            if packed & !0xffff_ffff == second { (packed & 0xffff_ffff) + 1 } else { 1 }
         };
         let next = |packed: u64| Some(second | count(packed).min(0xffff_ffff));
-        let before = slot
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, next)
-            .unwrap_or_default();
+        let before = slot.try_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or_default();
         let seen = u32::try_from(count(before)).unwrap_or(u32::MAX);
         seen <= SAMPLE_FIRST || (seen - SAMPLE_FIRST).is_multiple_of(SAMPLE_EVERY)
     }
@@ -261,11 +238,7 @@ mod tests {
 
     fn logged(level: LogLevel, format: LogFormat, act: impl FnOnce()) -> Vec<String> {
         let file = tempfile::NamedTempFile::new().expect("a scratch file");
-        let settings = LogSettings {
-            level,
-            format,
-            outputs: vec![LogOutput::File(file.path().to_owned())],
-        };
+        let settings = LogSettings { level, format, outputs: vec![LogOutput::File(file.path().to_owned())] };
         let writer = Writer::open(&settings, None).expect("the file opens");
         let queue = writer.queues[0].clone();
         let subscriber = tracing_subscriber::registry().with(filter(level)).with(writer);

@@ -29,10 +29,7 @@ enum Sink {
 impl Output {
     #[cfg(test)]
     pub(super) fn new(file: File) -> Self {
-        Self {
-            sink: Sink::File(file),
-            is_mid_line: false,
-        }
+        Self { sink: Sink::File(file), is_mid_line: false }
     }
 
     /// Opens `output`, which `rotation` applies to if it is a file. The standard streams are duplicated, so a
@@ -41,17 +38,12 @@ impl Output {
         let (name, sink) = match (output, rotation) {
             (LogOutput::Stderr, _) => ("stderr".into(), duplicate(io::stderr())),
             (LogOutput::Stdout, _) => ("stdout".into(), duplicate(io::stdout())),
-            (LogOutput::File(path), Some(rotation)) => (
-                path.to_string_lossy(),
-                RotatingFile::open(path, *rotation).map(Sink::Rotating),
-            ),
+            (LogOutput::File(path), Some(rotation)) => {
+                (path.to_string_lossy(), RotatingFile::open(path, *rotation).map(Sink::Rotating))
+            }
             (LogOutput::File(path), None) => {
                 kelson_storage::disk::owner::prepare_file(path);
-                let file = OpenOptions::new()
-                    .append(true)
-                    .create(true)
-                    .mode(FILE_MODE)
-                    .open(path);
+                let file = OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path);
                 (path.to_string_lossy(), file.map(Sink::File))
             }
         };

@@ -77,8 +77,7 @@ impl Queue {
     /// Waits until the queue is empty or `deadline` has passed.
     pub(super) fn flush(&self, deadline: Instant) {
         let is_busy = |state: &mut State| state.writing || !state.entries.is_empty();
-        self.is_drained
-            .wait_while_until(&mut self.state.lock(), is_busy, deadline);
+        self.is_drained.wait_while_until(&mut self.state.lock(), is_busy, deadline);
     }
 
     /// Lines that did not fit or whose write failed, since the queue was started.
@@ -167,9 +166,7 @@ mod tests {
         reader.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let output = Output::new(OwnedFd::from(writer).into());
         let shared = queue.clone();
-        std::thread::Builder::new()
-            .spawn(move || shared.write_forever(output, report))
-            .unwrap();
+        std::thread::Builder::new().spawn(move || shared.write_forever(output, report)).unwrap();
         // The buffer of the socket is smaller than the queue, so this returns only because of its deadline.
         queue.flush(super::super::deadline_in(Duration::from_millis(100)));
 

@@ -40,11 +40,7 @@ impl Repeats {
         }
         let (began, lines) = (now, 1);
         let before = std::mem::replace(slot, Slot { hash, began, lines });
-        Some(if before.hash == hash {
-            before.lines.saturating_sub(LINES_PER_WINDOW)
-        } else {
-            0
-        })
+        Some(if before.hash == hash { before.lines.saturating_sub(LINES_PER_WINDOW) } else { 0 })
     }
 }
 
@@ -56,9 +52,7 @@ mod tests {
     fn the_first_line_of_the_next_window_counts_those_left_out() {
         let repeats = Repeats::default();
         let at = |millis| Duration::from_secs(1000) + Duration::from_millis(millis);
-        let written: Vec<_> = (0..886)
-            .filter_map(|line| repeats.admit(7, at(line * 55)))
-            .collect();
+        let written: Vec<_> = (0..886).filter_map(|line| repeats.admit(7, at(line * 55))).collect();
         assert_eq!(written, [0, 0, 0, 0, 0, 541, 0, 0, 0, 0]);
         assert_eq!(repeats.admit(8, at(49_000)), Some(0));
     }

@@ -47,10 +47,7 @@ impl RotatingFile {
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("only a regular file can be rotated"));
         }
-        let files = Files {
-            path: Path::new(".").join(path),
-            settings,
-        };
+        let files = Files { path: Path::new(".").join(path), settings };
         let file = files.open_current(FILE_MODE)?;
         let (clean_up, requests) = sync_channel(1);
         let old = files.clone();
@@ -61,25 +58,15 @@ impl RotatingFile {
                 }
             }
         };
-        std::thread::Builder::new()
-            .name("kelson-rotation".to_owned())
-            .spawn(cleaning)?;
+        std::thread::Builder::new().name("kelson-rotation".to_owned()).spawn(cleaning)?;
         let _ = clean_up.try_send(());
-        Ok(Self {
-            files,
-            mode: file.metadata()?.permissions().mode() & 0o777,
-            file: Some(file),
-            clean_up,
-        })
+        Ok(Self { files, mode: file.metadata()?.permissions().mode() & 0o777, file: Some(file), clean_up })
     }
 }
 
 impl Write for RotatingFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut file = self
-            .file
-            .take()
-            .map_or_else(|| self.files.open_current(self.mode), Ok)?;
+        let mut file = self.file.take().map_or_else(|| self.files.open_current(self.mode), Ok)?;
         // Asked each time, because another program may truncate the file.
         let size = file.metadata()?.len();
         if size > 0 && size + bytes.len() as u64 > self.files.settings.file_bytes_max {
@@ -112,11 +99,7 @@ impl Files {
         owner::prepare_directory(self.directory());
         fs::create_dir_all(self.directory())?;
         owner::prepare_file(&self.path);
-        OpenOptions::new()
-            .append(true)
-            .create(true)
-            .mode(mode)
-            .open(&self.path)
+        OpenOptions::new().append(true).create(true).mode(mode).open(&self.path)
     }
 
     /// Renames the current file after the time `now`, or after the first later millisecond that no file has.
@@ -148,27 +131,15 @@ impl Files {
 
     /// The time `at` since the Unix epoch in [`STAMP_FORM`].
     fn stamp(&self, at: Duration) -> String {
-        let zone = if self.settings.local_time {
-            LOCAL_ZONE.clone()
-        } else {
-            TimeZone::UTC
-        };
-        timestamp(at)
-            .to_zoned_datetime(zone)
-            .strftime("%FT%H-%M-%S%.3f")
-            .to_string()
+        let zone = if self.settings.local_time { LOCAL_ZONE.clone() } else { TimeZone::UTC };
+        timestamp(at).to_zoned_datetime(zone).strftime("%FT%H-%M-%S%.3f").to_string()
     }
 
     /// The stamp of `file` if it is an old file of this log.
     fn stamp_of(&self, file: &Path) -> Option<String> {
         let start = self.path.file_stem()?.len() + 1;
-        let stamp = file
-            .file_name()?
-            .as_encoded_bytes()
-            .get(start..start + STAMP_FORM.len())?;
-        let form = stamp
-            .iter()
-            .map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte });
+        let stamp = file.file_name()?.as_encoded_bytes().get(start..start + STAMP_FORM.len())?;
+        let form = stamp.iter().map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte });
         let stamp = String::from_utf8_lossy(stamp).into_owned();
         let old = self.old_path(&stamp);
         (form.eq(STAMP_FORM.bytes()) && (file == old || file == compressed(&old))).then_some(stamp)
@@ -184,10 +155,7 @@ impl Files {
                 old.entry(stamp).or_default().push(file);
             }
         }
-        let oldest = self
-            .settings
-            .age_max
-            .map(|age| self.stamp(now.saturating_sub(age)));
+        let oldest = self.settings.age_max.map(|age| self.stamp(now.saturating_sub(age)));
         let (mut outcome, mut kept) = (Ok(()), Vec::new());
         for (newer, (stamp, files)) in old.into_iter().rev().enumerate() {
             let is_excess = self.settings.old_files_max.is_some_and(|max| newer >= max);
@@ -233,9 +201,8 @@ mod tests {
 
     fn names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).unwrap();
-        let mut names: Vec<_> = entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect();
+        let mut names: Vec<_> =
+            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
         names
     }
@@ -268,25 +235,12 @@ mod tests {
         // 2001-09-09T01:46:40Z.
         let now = Duration::from_secs(1_000_000_000);
         let day = |day: u8, suffix: &str| format!("m-2001-09-0{day}T02-00-00.000.log{suffix}");
-        let others = [
-            "m-2001-09-01T02-00-00.000.txt",
-            "m-audit.log",
-            "m-xxxx-xx-xxTxx-xx-xx.xxx.log",
-            "m.log",
-        ];
+        let others =
+            ["m-2001-09-01T02-00-00.000.txt", "m-audit.log", "m-xxxx-xx-xxTxx-xx-xx.xxx.log", "m.log"];
         for (json, expected) in [
-            (
-                "{}",
-                vec![day(1, ".gz"), day(6, ""), day(7, ""), day(7, ".gz"), day(8, "")],
-            ),
-            (
-                r#"{"MaxAge": 3}"#,
-                vec![day(6, ""), day(7, ""), day(7, ".gz"), day(8, "")],
-            ),
-            (
-                r#"{"maxbackups": 2, "compress": true}"#,
-                vec![day(7, ".gz"), day(8, ".gz")],
-            ),
+            ("{}", vec![day(1, ".gz"), day(6, ""), day(7, ""), day(7, ".gz"), day(8, "")]),
+            (r#"{"MaxAge": 3}"#, vec![day(6, ""), day(7, ""), day(7, ".gz"), day(8, "")]),
+            (r#"{"maxbackups": 2, "compress": true}"#, vec![day(7, ".gz"), day(8, ".gz")]),
         ] {
             let scratch = tempfile::tempdir().unwrap();
             // The compression of the 7th was interrupted.
@@ -294,19 +248,14 @@ mod tests {
             for name in old.iter().map(String::as_str).chain(others) {
                 fs::write(scratch.path().join(name), name).unwrap();
             }
-            let files = Files {
-                path: scratch.path().join("m.log"),
-                settings: settings(json),
-            };
+            let files = Files { path: scratch.path().join("m.log"), settings: settings(json) };
             files.clean_up(now).unwrap();
             let mut expected = [expected, others.map(str::to_owned).to_vec()].concat();
             expected.sort();
             assert_eq!(names(scratch.path()), expected, "{json}");
             if files.settings.compress {
                 let (file, mut text) = (File::open(scratch.path().join(day(7, ".gz"))), String::new());
-                flate2::read::GzDecoder::new(file.unwrap())
-                    .read_to_string(&mut text)
-                    .unwrap();
+                flate2::read::GzDecoder::new(file.unwrap()).read_to_string(&mut text).unwrap();
                 assert_eq!(text, day(7, ""));
             }
         }

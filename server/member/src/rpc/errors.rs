@@ -269,10 +269,7 @@ client_errors! {
 impl ClientError {
     /// An error outside of the table.
     pub fn other(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
-        Self::Other {
-            code,
-            text: text.into(),
-        }
+        Self::Other { code, text: text.into() }
     }
 
     /// A part of the API that this server does not offer.
@@ -287,10 +284,7 @@ impl ClientError {
         match self {
             Self::ContextCanceled | Self::ContextDeadlineExceeded => self,
             _ if self.text() == NO_CONNECTION => self,
-            table => Self::Other {
-                code: Code::Unknown,
-                text: Cow::Owned(table.text().to_owned()),
-            },
+            table => Self::Other { code: Code::Unknown, text: Cow::Owned(table.text().to_owned()) },
         }
     }
 
@@ -504,10 +498,7 @@ mod tests {
     #[test]
     fn lock_and_election_errors_lose_their_code_but_context_errors_do_not() {
         let lost = ClientError::LeaseNotFound.without_code();
-        assert_eq!(
-            (lost.code(), lost.text()),
-            (Code::Unknown, "etcdserver: requested lease not found")
-        );
+        assert_eq!((lost.code(), lost.text()), (Code::Unknown, "etcdserver: requested lease not found"));
         assert_eq!(ClientError::ContextCanceled.without_code().code(), Code::Canceled);
     }
 }

@@ -58,14 +58,8 @@ impl Returns {
 
     /// Counts a watch stream that is ended by a member which has been unable to serve since `occasion`.
     pub(crate) fn stream_ended(&mut self, occasion: Instant, now: Instant) {
-        let known = self
-            .streams
-            .filter(|streams| streams.occasion == occasion && !streams.has_lost_one(now));
-        let mut streams = known.unwrap_or(Streams {
-            occasion,
-            away: (0, now),
-            returned: 0,
-        });
+        let known = self.streams.filter(|streams| streams.occasion == occasion && !streams.has_lost_one(now));
+        let mut streams = known.unwrap_or(Streams { occasion, away: (0, now), returned: 0 });
         streams.away = match streams.away {
             (0, _) => (1, now),
             (count, since) => (count.saturating_add(1), since),
@@ -129,16 +123,10 @@ mod tests {
         assert!(keeps_coming_back("eeeeeeeeoooooooo"));
         assert!(!keeps_coming_back(&"eo".repeat(7)));
         assert!(keeps_coming_back("eeeeeeeeoooooooo.."));
-        assert!(
-            !keeps_coming_back("eeeeeeeeoooooooo...."),
-            "another member may have recovered"
-        );
+        assert!(!keeps_coming_back("eeeeeeeeoooooooo...."), "another member may have recovered");
         assert!(keeps_coming_back("eeeeeeeeoooooooo....eo"));
         assert!(!keeps_coming_back("eeeeeeeeeoooooooo"));
-        assert!(
-            !keeps_coming_back(&"e.o".repeat(20)),
-            "new watches are no returns"
-        );
+        assert!(!keeps_coming_back(&"e.o".repeat(20)), "new watches are no returns");
         assert!(!keeps_coming_back("eoeoeoeoeoe.eoeoeoeoeo"));
     }
 }

@@ -42,9 +42,7 @@ pub fn start() -> Result<(), String> {
     let Ok(address) = std::env::var(ADDRESS) else {
         return Ok(());
     };
-    let address: SocketAddr = address
-        .parse()
-        .map_err(|error| format!("{ADDRESS}={address}: {error}"))?;
+    let address: SocketAddr = address.parse().map_err(|error| format!("{ADDRESS}={address}: {error}"))?;
     let listener = std::net::TcpListener::bind(address)
         .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
         .map_err(|error| format!("{ADDRESS}={address}: {error}"))?;
@@ -108,10 +106,7 @@ fn act(method: &Method, name: &str, terms: &str) -> Result<Response<Full<Bytes>>
             Some(name) => reply(StatusCode::OK, failpoint::hits(name)?.to_string()),
             None => match failpoint::armed(name)? {
                 Some(terms) => reply(StatusCode::OK, format!("{terms}\n")),
-                None => reply(
-                    StatusCode::NOT_FOUND,
-                    "failpoint: failpoint is disabled".to_owned(),
-                ),
+                None => reply(StatusCode::NOT_FOUND, "failpoint: failpoint is disabled".to_owned()),
             },
         },
         Method::PUT | Method::POST => {

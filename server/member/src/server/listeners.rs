@@ -47,13 +47,10 @@ impl Listeners {
             client: bind(&listen.client, site(false))?,
             client_http: bind(&listen.client_http, site(false))?,
             // As in etcd, where the metrics listener is made like one for members.
-            metrics: bind(
-                &listen.metrics,
-                site(!config.security.client.skip_client_san_verification),
-            )?
-            .into_iter()
-            .map(Listener::for_metrics)
-            .collect(),
+            metrics: bind(&listen.metrics, site(!config.security.client.skip_client_san_verification))?
+                .into_iter()
+                .map(Listener::for_metrics)
+                .collect(),
             acceptor,
         })
     }
@@ -62,11 +59,7 @@ impl Listeners {
 /// Reads the certificates of the client and metrics listeners, if any of them has TLS.
 pub fn client_acceptor(config: &Config, policy: &Policy) -> Result<Option<Acceptor>, String> {
     let listen = &config.listen;
-    let urls = listen
-        .client
-        .iter()
-        .chain(&listen.client_http)
-        .chain(&listen.metrics);
+    let urls = listen.client.iter().chain(&listen.client_http).chain(&listen.metrics);
     if !urls.clone().any(Url::is_tls) {
         return Ok(None);
     }
@@ -77,9 +70,7 @@ pub fn client_acceptor(config: &Config, policy: &Policy) -> Result<Option<Accept
 /// The way to the other members.
 pub fn peers(config: &Config, policy: &Policy, rejections: Arc<Rejections>) -> Result<PeerTransport, String> {
     let secure: Vec<&Url> = config.listen.peer.iter().filter(|url| url.is_tls()).collect();
-    let addresses = secure
-        .iter()
-        .map(|url| url.listen_address().map(|address| address.to_string()));
+    let addresses = secure.iter().map(|url| url.listen_address().map(|address| address.to_string()));
     let addresses = addresses.collect::<Result<_, _>>()?;
     let hosts = hosts(secure.iter().copied().chain(&config.cluster.advertise_peer_urls));
     let settings = with_key_pair(&config.security.peer, "peer", config, &hosts)?;
@@ -93,11 +84,7 @@ fn source_address(config: &Config) -> Option<IpAddr> {
     if !config.feature_gates.enabled("SetMemberLocalAddr") {
         return None;
     }
-    let urls = config
-        .cluster
-        .advertise_peer_urls
-        .iter()
-        .filter(|url| url.is_tcp());
+    let urls = config.cluster.advertise_peer_urls.iter().filter(|url| url.is_tcp());
     let source = urls
         .filter_map(|url| url.host().parse().ok())
         .map(|address: IpAddr| address.to_canonical())

@@ -15,11 +15,7 @@ const OBJECTION_TIME: Duration = Duration::from_millis(1500);
 /// Resolves once the member may serve. A member that no other host can dial does not wait, so that a
 /// throwaway cluster starts at once.
 pub(super) async fn await_objections(node: &Node, config: &Config) {
-    let mut addresses = config
-        .listen
-        .peer
-        .iter()
-        .filter_map(|url| url.bind_address().ok());
+    let mut addresses = config.listen.peer.iter().filter_map(|url| url.bind_address().ok());
     let is_reachable = addresses.any(|address| !address.ip().is_loopback());
     if is_reachable && node.members().len() == 1 && node.reader().revision() <= 1 {
         tokio::time::sleep(OBJECTION_TIME).await;

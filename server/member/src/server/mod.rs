@@ -250,19 +250,14 @@ impl Server {
             Err(cause) => {
                 drop((clients, context));
                 let is_refusal = matches!(cause, ServerError::Fault(Fault::Removed | Fault::Unusable { .. }));
-                return Ok(Startup::Ended(
-                    match is_refusal && may_discard && server.node.is_empty() {
-                        true => server.start_over(cause).await,
-                        false => server.fail(config, cause, true).await,
-                    },
-                ));
+                return Ok(Startup::Ended(match is_refusal && may_discard && server.node.is_empty() {
+                    true => server.start_over(cause).await,
+                    false => server.fail(config, cause, true).await,
+                }));
             }
         }
         let marks = Marks::of(config);
-        let instance = config
-            .self_add
-            .as_ref()
-            .map(|self_add| marks.set_instance(&self_add.instance));
+        let instance = config.self_add.as_ref().map(|self_add| marks.set_instance(&self_add.instance));
         let recorded = marks.set_cluster_known(false).and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
         server.start_member_tasks(config, &context);
@@ -286,13 +281,8 @@ impl Server {
     ) -> (Self, Arc<ServiceContext>, Clients) {
         let endpoints = bound.endpoints;
         let mut vital = JoinSet::new();
-        let (context, faults) = services(
-            config,
-            &node,
-            bound.authenticator,
-            bound.workers.pool(),
-            &mut vital,
-        );
+        let (context, faults) =
+            services(config, &node, bound.authenticator, bound.workers.pool(), &mut vital);
         context.set_response_memory_bytes(config.response_memory_bytes);
         context.shared.fairness.set_enabled(config.fairness);
         (context.shared.failover).set_enabled(config.client_failover);
@@ -300,10 +290,7 @@ impl Server {
         (context.node).report_client_failover(config.fails_over_all_watches);
         let rules = &config.quotas.prefix_rules;
         if !rules.all().is_empty() {
-            context
-                .shared
-                .prefix_quotas
-                .get_or_init(|| Arc::new(PrefixQuotas::new(rules.clone())));
+            context.shared.prefix_quotas.get_or_init(|| Arc::new(PrefixQuotas::new(rules.clone())));
         }
         let certificates = endpoints.certificates();
         let monitor = certificates.monitor(&config.security, bound.acceptor, transport.clone(), node.clone());
@@ -359,8 +346,7 @@ impl Server {
     /// Runs `task` until it ends or the server drains.
     fn spawn_until_drained(&self, task: impl Future<Output: Send> + Send + 'static) {
         let drain = self.stop.drain.clone();
-        self.service_tasks
-            .spawn(async move { drop(drain.run_until_cancelled(task).await) }.boxed());
+        self.service_tasks.spawn(async move { drop(drain.run_until_cancelled(task).await) }.boxed());
     }
 
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
@@ -397,9 +383,7 @@ impl Server {
                 metrics,
                 faults,
             );
-            self.archive = started
-                .inspect_err(|error| error!(%error, "cannot start archiving"))
-                .ok();
+            self.archive = started.inspect_err(|error| error!(%error, "cannot start archiving")).ok();
         }
     }
 
@@ -490,42 +474,25 @@ impl Server {
 
     /// Starts to serve clients, unless it has already.
     fn open(&mut self, config: &Config, clients: &mut Option<Clients>) {
-        let Some(Clients {
-            metrics_site,
-            front,
-            ports,
-            endpoints,
-        }) = clients.take()
-        else {
+        let Some(Clients { metrics_site, front, ports, endpoints }) = clients.take() else {
             return;
         };
         self.spawn_until_drained(failover::report_changes(self.node.clone()));
         let certificates = endpoints.certificates().clone();
-        let gateway = Gateway::new(
-            front.clone(),
-            self.config.limits.max_request_bytes,
-            self.stop.drain.clone(),
-        );
+        let gateway =
+            Gateway::new(front.clone(), self.config.limits.max_request_bytes, self.stop.drain.clone());
         let (status_page, sampling) = StatusPage::start(front.clone(), certificates, config);
         if self.config.http.status_page {
             self.spawn_until_drained(sampling);
         }
-        let web = Arc::new(Web::new(
-            self.config.http.clone(),
-            front.clone(),
-            gateway,
-            status_page,
-        ));
+        let web = Arc::new(Web::new(self.config.http.clone(), front.clone(), gateway, status_page));
         endpoints.end_wait();
         for (traffic, address, is_secure, serves_plaintext) in ports.addresses {
             if is_secure {
                 info!(traffic, address, "serving client traffic securely");
             }
             if serves_plaintext {
-                warn!(
-                    traffic,
-                    address, "serving client traffic insecurely; this is strongly discouraged!"
-                );
+                warn!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
             }
         }
         let http_site = Site {
@@ -534,16 +501,10 @@ impl Server {
             ..metrics_site.clone()
         };
         ports.opening.send_replace(Some((http_site, web.clone())));
-        let grpc_site = Site {
-            grpc: Some(front),
-            endpoints: None,
-            ..metrics_site
-        };
+        let grpc_site = Site { grpc: Some(front), endpoints: None, ..metrics_site };
         for listener in ports.grpc_only {
             let serving =
-                grpc_site
-                    .clone()
-                    .serve_with(listener, Some(web.clone()), self.workers.pool().clone());
+                grpc_site.clone().serve_with(listener, Some(web.clone()), self.workers.pool().clone());
             self.accepting.spawn(serving);
         }
     }
@@ -569,10 +530,7 @@ impl Server {
 
     /// Shuts down gracefully. A fault during the drain aborts that.
     async fn end(mut self) -> Exit {
-        let (name, data_dir) = (
-            self.config.name.clone(),
-            self.config.data_dir.display().to_string(),
-        );
+        let (name, data_dir) = (self.config.name.clone(), self.config.data_dir.display().to_string());
         info!(name, "data-dir" = data_dir, "closing etcd server");
         let (node, config) = (self.node.clone(), self.config.clone());
         let mut faults = std::mem::replace(&mut self.faults, mpsc::unbounded_channel().1);
@@ -620,14 +578,8 @@ impl Server {
         // The accept loops end immediately, which closes their listeners.
         while self.accepting.join_next().await.is_some() {}
         self.connections.close();
-        if tokio::time::timeout(self.node.request_timeout(), self.connections.wait())
-            .await
-            .is_err()
-        {
-            warn!(
-                connections = self.connections.len(),
-                "dropping connections that did not finish in time"
-            );
+        if tokio::time::timeout(self.node.request_timeout(), self.connections.wait()).await.is_err() {
+            warn!(connections = self.connections.len(), "dropping connections that did not finish in time");
             self.stop.cut.cancel();
             self.connections.wait().await;
         }
@@ -645,17 +597,12 @@ fn services(
     workers: &Pool,
     vital: &mut JoinSet<ServerError>,
 ) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
-    let watch_options = WatchOptions::new(
-        config.watch_progress_notify_interval,
-        config.limits.max_request_bytes,
-    );
+    let watch_options =
+        WatchOptions::new(config.watch_progress_notify_interval, config.limits.max_request_bytes);
     let (watch_hub, watching) = WatchHub::start(node.clone(), watch_options);
     // Both tasks return without an error only at shutdown, which is no failure.
     let worker = workers.place();
-    let runtime = worker
-        .as_deref()
-        .cloned()
-        .unwrap_or_else(tokio::runtime::Handle::current);
+    let runtime = worker.as_deref().cloned().unwrap_or_else(tokio::runtime::Handle::current);
     let watching = async move {
         let _placed = worker;
         match watching.await {
@@ -681,14 +628,7 @@ fn services(
             .map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
         warning_unary_request_duration: config.warning_unary_request_duration,
     };
-    ServiceContext::with_authenticator(
-        node.clone(),
-        watch_hub,
-        leases,
-        limits,
-        rand::random(),
-        authenticator,
-    )
+    ServiceContext::with_authenticator(node.clone(), watch_hub, leases, limits, rand::random(), authenticator)
 }
 
 /// Resolves with the first failure of the node, a read or an essential task.
@@ -746,13 +686,7 @@ fn log_configuration(config: &Config) {
         "archive-url" = config.archive.location.as_ref().map(tracing::field::display),
         "starting an etcd server"
     );
-    if config
-        .quotas
-        .prefix_rules
-        .limits_of(b"compact_rev_key")
-        .next()
-        .is_some()
-    {
+    if config.quotas.prefix_rules.limits_of(b"compact_rev_key").next().is_some() {
         warn!(
             "a rule of --quota-prefix-bytes covers compact_rev_key; kube-apiserver cannot compact while that key is refused"
         );

@@ -65,9 +65,9 @@ pub(super) async fn refuse_new_destination(config: &Config, is_founder: bool) ->
 /// Whether `directory` is known to have no plaintext backup of any member.
 fn is_new(directory: &Path) -> bool {
     match std::fs::read_dir(directory) {
-        Ok(entries) => !entries
-            .flatten()
-            .any(|entry| is_plaintext_backup(&entry.file_name().to_string_lossy())),
+        Ok(entries) => {
+            !entries.flatten().any(|entry| is_plaintext_backup(&entry.file_name().to_string_lossy()))
+        }
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }
 }
@@ -82,17 +82,10 @@ pub(super) fn local_archive(config: &Config) -> Option<&Path> {
 
 /// Returns the contents of [`data_dir::PLAINTEXT_BACKUPS`] for a member with these settings.
 fn plaintext_directories(config: &Config) -> String {
-    let schedule = config
-        .auto_backup
-        .as_ref()
-        .map(|schedule| schedule.directory.as_path());
-    let directories = schedule
-        .into_iter()
-        .chain(local_archive(config))
-        .filter(|_| !config.archive.recipients.encrypts());
-    directories
-        .map(|directory| format!("{}\n", directory.display()))
-        .collect()
+    let schedule = config.auto_backup.as_ref().map(|schedule| schedule.directory.as_path());
+    let directories =
+        schedule.into_iter().chain(local_archive(config)).filter(|_| !config.archive.recipients.encrypts());
+    directories.map(|directory| format!("{}\n", directory.display())).collect()
 }
 
 /// Records where an encrypted member that serves has its plaintext backups. A directory that is emptied,
@@ -117,9 +110,7 @@ fn may_continue(config: &Config, directory: &Path) -> bool {
     let member = config.data_dir.join("member");
     if has_records(&(Arc::new(ReadOnlyDisk::new()) as _), &config.data_dir).unwrap_or(true) {
         let former = std::fs::read_to_string(member.join(data_dir::PLAINTEXT_BACKUPS));
-        return former
-            .ok()
-            .is_none_or(|former| former.lines().any(|line| Path::new(line) == directory));
+        return former.ok().is_none_or(|former| former.lines().any(|line| Path::new(line) == directory));
     }
     member.join(data_dir::WAL_ID).exists()
         || config.cluster.joins_existing

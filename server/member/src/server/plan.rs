@@ -75,9 +75,7 @@ pub(super) fn node_config(
         recovery_revision: config.recovery_revision,
         strict_reconfig_check: config.membership.strict_reconfig_check,
         max_learners: config.membership.max_learners,
-        advertised_urls: (config.cluster.advertise_peer_urls.iter())
-            .map(ToString::to_string)
-            .collect(),
+        advertised_urls: (config.cluster.advertise_peer_urls.iter()).map(ToString::to_string).collect(),
         adopted: adopted.as_ref().map(|adopted| adopted.end),
         adopted_state: adopted.as_ref().and_then(|adopted| adopted.state),
         adopted_log_ends: adopted.map(|adopted| adopted.log_ends).unwrap_or_default(),

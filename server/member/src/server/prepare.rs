@@ -124,11 +124,7 @@ impl<'p> Preparation<'p> {
                 self.offers.shutdown().await;
                 self.endpoints.set_wait(|| Wait::named(Reason::Starting));
                 let data_dir = self.data_dir.expect("a member starts on a claimed directory");
-                return Ok(Prepared {
-                    data_dir,
-                    identity,
-                    founders,
-                });
+                return Ok(Prepared { data_dir, identity, founders });
             }
         }
     }
@@ -141,9 +137,7 @@ impl<'p> Preparation<'p> {
             // The mark of a forced start lasts until the next start without the flag, even one that fails
             // before its node runs.
             if !config.membership.force_new_cluster {
-                forced_mark(Arc::new(config.disk()), &config.data_dir)
-                    .remove()
-                    .map_err(failure)?;
+                forced_mark(Arc::new(config.disk()), &config.data_dir).remove().map_err(failure)?;
             }
         }
         Ok(self.data_dir.as_mut().expect("it is claimed"))
@@ -151,10 +145,7 @@ impl<'p> Preparation<'p> {
 
     fn gather(&mut self) -> Result<Facts, ServerError> {
         let config = self.config;
-        let unclaimed = self
-            .data_dir
-            .is_none()
-            .then(|| gather::disk::before_claim(config));
+        let unclaimed = self.data_dir.is_none().then(|| gather::disk::before_claim(config));
         let mut disk = match unclaimed.flatten() {
             Some(disk) => disk,
             None => gather::disk::claimed(config, self.claim()?).map_err(failure)?,
@@ -186,10 +177,7 @@ impl<'p> Preparation<'p> {
         let (marks, token) = (Marks::of(config), config.restored.as_deref().unwrap_or_default());
         match outcome {
             Outcome::Run | Outcome::Force => {
-                return Ok(self
-                    .claim()?
-                    .recorded()
-                    .map(|recorded| (recorded.identity, Vec::new())));
+                return Ok(self.claim()?.recorded().map(|recorded| (recorded.identity, Vec::new())));
             }
             Outcome::Bootstrap => {
                 debug_assert!(
@@ -197,24 +185,17 @@ impl<'p> Preparation<'p> {
                     "bootstrapping a cluster that is known to exist"
                 );
                 if config.membership.self_heal || config.self_add.is_some() {
-                    super::plaintext_backups::refuse_new_destination(config, true)
-                        .await
-                        .map_err(failure)?;
+                    super::plaintext_backups::refuse_new_destination(config, true).await.map_err(failure)?;
                 }
                 let initial = self.initial.take().expect("the peers were asked");
-                let identity = Identity {
-                    member_id: initial.member_id,
-                    cluster_id: initial.cluster_id,
-                };
+                let identity = Identity { member_id: initial.member_id, cluster_id: initial.cluster_id };
                 self.claim()?.set_joined(false);
                 self.claim()?.record(identity, false).map_err(failure)?;
                 return Ok(Some((identity, initial.members)));
             }
             Outcome::Join(identity) => return self.join(identity),
             Outcome::Replace { url, old } => {
-                return self
-                    .add_and_join(&url, old.cluster_id, Some(old.member_id), disk)
-                    .await;
+                return self.add_and_join(&url, old.cluster_id, Some(old.member_id), disk).await;
             }
             Outcome::Add { url, cluster_id } => return self.add_and_join(&url, cluster_id, None, disk).await,
             Outcome::Ask => self.ask(disk).await?,
@@ -355,12 +336,9 @@ impl<'p> Preparation<'p> {
         };
         let changed = tokio::time::timeout(request_timeout(self.config) + CHANGE_TIMEOUT, changing).await;
         if let Err(error) = changed.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
-            let change = old.map_or_else(
-                || "add this member".to_owned(),
-                |old| format!("replace member {old:x}"),
-            );
-            self.wait(Reason::Joining, format!("cannot {change} yet: {error}"), disk)
-                .await;
+            let change =
+                old.map_or_else(|| "add this member".to_owned(), |old| format!("replace member {old:x}"));
+            self.wait(Reason::Joining, format!("cannot {change} yet: {error}"), disk).await;
             return Ok(None);
         }
         let local = format!("{member_id:x}");
@@ -372,10 +350,7 @@ impl<'p> Preparation<'p> {
             ),
             None => info!("local-member-id" = local, "added this member to the cluster"),
         }
-        self.join(Identity {
-            member_id,
-            cluster_id,
-        })
+        self.join(Identity { member_id, cluster_id })
     }
 
     /// Records `identity` in the data directory, for a member that joins with an empty log.
@@ -388,9 +363,7 @@ impl<'p> Preparation<'p> {
             data_dir.discard().map_err(failure)?;
         }
         if let Some(self_add) = &config.self_add {
-            Marks::of(config)
-                .set_instance(&self_add.instance)
-                .map_err(failure)?;
+            Marks::of(config).set_instance(&self_add.instance).map_err(failure)?;
         }
         data_dir.set_joined(true);
         data_dir.record(identity, false).map_err(failure)?;
@@ -401,10 +374,8 @@ impl<'p> Preparation<'p> {
     /// an old copy, rather than that of a removed member.
     fn set_aside(&mut self, is_outdated: bool) -> Result<(), ServerError> {
         let config = self.config;
-        let (data_dir, former_peers) = (
-            self.data_dir.take().expect("it has data"),
-            gather::disk::records(config).peer_urls,
-        );
+        let (data_dir, former_peers) =
+            (self.data_dir.take().expect("it has data"), gather::disk::records(config).peer_urls);
         let kept = data_dir.set_aside(is_outdated).map_err(failure)?;
         (self.peers, self.found) = (None, None);
         if is_outdated {
@@ -421,10 +392,7 @@ impl<'p> Preparation<'p> {
     /// Publishes and logs why the member waits, and pauses.
     async fn wait(&mut self, reason: Reason, text: String, disk: &Disk) {
         let peers = self.peers.take().into_iter().flat_map(|(_, peers)| peers.all);
-        let states = peers.map(|peer| PeerState {
-            state: peer.state.to_string(),
-            peer: peer.url,
-        });
+        let states = peers.map(|peer| PeerState { state: peer.state.to_string(), peer: peer.url });
         // The details are shown to anyone, so they are withheld if auth may be on. Data that has not been
         // opened may have auth enabled.
         let wait = match disk.data == Data::None && self.config.root_password_file.is_none() {

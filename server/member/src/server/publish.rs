@@ -27,11 +27,7 @@ pub(super) async fn publish(node: Node, config: Arc<Config>) {
         let command = Command::PublishMember {
             id: node.id(),
             name: config.name.clone(),
-            client_urls: config
-                .advertise_client_urls
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
+            client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
         };
         let applied = node.status().applied;
         let refusal = match node.propose(command).await {
@@ -43,16 +39,8 @@ pub(super) async fn publish(node: Node, config: Arc<Config>) {
             Err(ProposeError::NoLeader | ProposeError::Timeout)
                 if node.is_receiving_snapshot() || node.status().applied > applied =>
             {
-                let source = if node.is_receiving_snapshot() {
-                    "snapshot"
-                } else {
-                    "log"
-                };
-                info!(
-                    source,
-                    "applied-index" = node.status().applied,
-                    "still catching up with the leader"
-                );
+                let source = if node.is_receiving_snapshot() { "snapshot" } else { "log" };
+                info!(source, "applied-index" = node.status().applied, "still catching up with the leader");
                 continue;
             }
             Err(error) => error.to_string(),

@@ -96,18 +96,10 @@ impl Bound {
         let all = (grpc_only.iter().map(|listener| ("grpc", listener)))
             .chain(with_http.iter().map(|listener| (traffic, listener)));
         let addresses = all.map(|(traffic, listener)| {
-            (
-                traffic,
-                listener.address().to_owned(),
-                listener.is_secure(),
-                listener.serves_plaintext(),
-            )
+            (traffic, listener.address().to_owned(), listener.is_secure(), listener.serves_plaintext())
         });
-        let clients = ClientPorts {
-            addresses: addresses.collect(),
-            grpc_only,
-            opening: watch::Sender::new(None),
-        };
+        let clients =
+            ClientPorts { addresses: addresses.collect(), grpc_only, opening: watch::Sender::new(None) };
         let lobby = Lobby {
             site: metrics_site.clone(),
             endpoints: endpoints.clone(),
@@ -152,9 +144,7 @@ pub(super) async fn start_node(
     let preparing = async {
         // A key that cannot be read ends the start before anything changes.
         let encoding = load_encoding(config).await.map_err(ServerError::Start)?;
-        let prepared = Preparation::new(config, &**transport, endpoints, found)
-            .run()
-            .await?;
+        let prepared = Preparation::new(config, &**transport, endpoints, found).run().await?;
         // The data that was set aside may have had other keys.
         check_keys(config, &encoding).await.map_err(ServerError::Start)?;
         Ok::<_, ServerError>((encoding, prepared))
@@ -162,11 +152,7 @@ pub(super) async fn start_node(
     let Some((encoding, prepared)) = unless_stopped(host, preparing).await.transpose()? else {
         return Ok(None);
     };
-    let Prepared {
-        data_dir,
-        identity,
-        founders,
-    } = prepared;
+    let Prepared { data_dir, identity, founders } = prepared;
     if encoding.keys.active_id().is_some() {
         for path in copies::list(&config.data_dir, config.wal_dir.as_deref()) {
             warn!(path = %path.display(), "this copy of the data is not converted to the encryption key; delete it once you do not need it");
@@ -181,11 +167,7 @@ pub(super) async fn start_node(
     let node_config = plan::node_config(config, &data_dir, identity, founders).map_err(ServerError::Start)?;
     let environment = Environment {
         wal_segment_bytes: host.wal_segment_bytes(),
-        executor: if config.worker_threads > 0 {
-            Executor::with_spare_cores()
-        } else {
-            Executor::default()
-        },
+        executor: if config.worker_threads > 0 { Executor::with_spare_cores() } else { Executor::default() },
         ..Environment::real(EncodedDisk::over(config.disk(), encoding), transport.clone())
     };
     let node = match unless_stopped(host, Node::start(environment, node_config)).await {
@@ -209,10 +191,7 @@ pub(super) async fn start_node(
 async fn check_keys(config: &Config, encoding: &Encoding) -> Result<(), String> {
     let (keys, (database, wal)) = (encoding.keys.clone(), etcd_paths(config));
     let checking = spawn_blocking(move || encryption::check_keys(&keys, &database, &wal));
-    checking
-        .await
-        .map_err(|error| error.to_string())?
-        .map_err(|fault| fault.to_string())
+    checking.await.map_err(|error| error.to_string())?.map_err(|fault| fault.to_string())
 }
 
 /// Reads the encryption keys off the runtime.

@@ -16,10 +16,9 @@ pub(super) fn of_node(config: &Config, node: &Node) -> impl Fn() -> Wait + Send 
     let (node, enables_auth) = (node.clone(), config.root_password_file.is_some());
     move || {
         let (reason, finding) = match (node.status().leader, node.is_admitted(), node.is_empty()) {
-            (0, false, true) => (
-                Reason::NoQuorum,
-                "it has no data, and waits for a quorum to confirm that it is new",
-            ),
+            (0, false, true) => {
+                (Reason::NoQuorum, "it has no data, and waits for a quorum to confirm that it is new")
+            }
             (0, false, false) => (
                 Reason::NoQuorum,
                 "it was restored, and waits for a quorum that has no record of a later run",
@@ -52,11 +51,7 @@ pub(super) async fn superseded(config: &Config, node: &Node, transport: &dyn Tra
         let mut is_superseded = Marks::of(config).is_cluster_known().unwrap_or(false);
         while !is_superseded && node.is_empty() {
             tokio::time::sleep(RETRY_PAUSE).await;
-            is_superseded = probe
-                .ask(transport)
-                .await
-                .newest()
-                .is_some_and(|(_, view)| view.supersedes());
+            is_superseded = probe.ask(transport).await.newest().is_some_and(|(_, view)| view.supersedes());
         }
         if node.is_empty() {
             return;

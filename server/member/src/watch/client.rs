@@ -31,9 +31,7 @@ pub(crate) enum Library {
 impl Library {
     /// Recognizes the library by the metadata of its call.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let agent = headers
-            .get(header::USER_AGENT)
-            .and_then(|agent| agent.to_str().ok());
+        let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
         // An application can put its own products before the library's.
         let is_go =
             agent.is_some_and(|agent| agent.split(' ').any(|product| product.starts_with("grpc-go/")));

@@ -33,12 +33,7 @@ pub(crate) struct Encoder<'a> {
 impl<'a> Encoder<'a> {
     /// Creates an encoder for `event`, which must belong to `batch`.
     pub(crate) fn new(batch: &'a EventBatch, event: &'a Event) -> Self {
-        Self {
-            batch,
-            event,
-            plain: None,
-            with_previous: None,
-        }
+        Self { batch, event, plain: None, with_previous: None }
     }
 
     /// Returns the encoded event, with the previous key-value pair if `prev_kv` is set and there is one.

@@ -47,12 +47,7 @@ mod tests {
 
     fn response(sizes: &[usize]) -> WatchResponse {
         WatchResponse {
-            header: Some(ResponseHeader {
-                cluster_id: u64::MAX,
-                member_id: 2,
-                revision: 300,
-                raft_term: 4,
-            }),
+            header: Some(ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision: 300, raft_term: 4 }),
             watch_id: 7,
             events: sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect(),
             ..WatchResponse::default()

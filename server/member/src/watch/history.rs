@@ -94,15 +94,10 @@ pub(crate) fn into_responses(events: &[(u64, Bytes)]) -> Vec<Response> {
     let revisions = events.chunk_by(|(one, _), (other, _)| one == other);
     for (number, of_one_revision) in revisions.enumerate() {
         if number % RESPONSE_REVISIONS_MAX == 0 {
-            responses.push(Response {
-                revision: of_one_revision[0].0,
-                events: Vec::new(),
-            });
+            responses.push(Response { revision: of_one_revision[0].0, events: Vec::new() });
         }
         let response = responses.last_mut().expect("the first revision has begun one");
-        response
-            .events
-            .extend(of_one_revision.iter().map(|(_, event)| event.clone()));
+        response.events.extend(of_one_revision.iter().map(|(_, event)| event.clone()));
     }
     responses
 }
@@ -244,21 +239,13 @@ fn serve_from_memory(turn: &Turn, source: &impl Source, work_bytes: &mut usize) 
         }
     }
     *work_bytes += bytes;
-    Ok(Outcome::Events {
-        responses: into_responses(&events),
-        next,
-        is_last: next > present,
-    })
+    Ok(Outcome::Events { responses: into_responses(&events), next, is_last: next > present })
 }
 
 /// Reads and encodes the batch that begins at the position of `turn`, while the compact revision is
 /// `compacted`. Returns it with the bytes of the records that were read.
 fn read_batch(turn: &Turn, compacted: u64, source: &impl Source) -> Result<(Batch, usize), ReadError> {
-    let Interest {
-        range,
-        filters,
-        prev_kv,
-    } = &turn.interest;
+    let Interest { range, filters, prev_kv } = &turn.interest;
     let present = source.present().revision;
     // A previous pair is usually as large as the new one.
     let record_bytes = if *prev_kv { BATCH_BYTES / 2 } else { BATCH_BYTES };

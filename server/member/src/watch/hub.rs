@@ -236,9 +236,7 @@ impl Hub {
         // `etcd grpc-proxy` never chooses a watch id itself.
         let is_proxied =
             create.watch_id == 0 && state.client.is_proxy(create.prev_kv, create.progress_notify);
-        let start = u64::try_from(create.start_revision)
-            .ok()
-            .filter(|start| *start > 0);
+        let start = u64::try_from(create.start_revision).ok().filter(|start| *start > 0);
         match state.admit(create, denied, &self.auth) {
             Ok((id, create)) => {
                 reply.watch_id = id;
@@ -249,12 +247,8 @@ impl Hub {
             // watcher as created, and then cancel it in a form that the proxy passes on.
             Err(reason) if is_proxied && permissions::is_denial(&reason) => {
                 reply.watch_id = state.next_free_id();
-                let mut cancellation = WatchResponse {
-                    created: false,
-                    canceled: true,
-                    cancel_reason: reason,
-                    ..reply.clone()
-                };
+                let mut cancellation =
+                    WatchResponse { created: false, canceled: true, cancel_reason: reason, ..reply.clone() };
                 permissions::pass_through_proxy(&mut cancellation, start.unwrap_or(current + 1));
                 push(&send_queue, reply, false, None);
                 push(&send_queue, cancellation, false, permit);
@@ -285,10 +279,7 @@ impl Hub {
             quiet: true,
             resume_revision: if start == 0 { current } else { start },
             replays_at: None,
-            has_moved: state
-                .moved_starts
-                .as_ref()
-                .is_some_and(|starts| starts.contains(&start)),
+            has_moved: state.moved_starts.as_ref().is_some_and(|starts| starts.contains(&start)),
             place: Place::Ended,
         });
         state.watchers.insert(id, slot);
@@ -430,10 +421,7 @@ impl Hub {
 
     /// Adds a watcher to the synced group. It receives no events below revision `floor`.
     pub(super) fn mark_synced(&mut self, slot: Slot, floor: u64) {
-        assert!(
-            floor >= self.next,
-            "a synced watcher cannot need revision {floor}"
-        );
+        assert!(floor >= self.next, "a synced watcher cannot need revision {floor}");
         let watcher = self.watchers.at_mut(slot);
         debug_assert_eq!(watcher.place, Place::Ended, "a watcher is in two groups");
         watcher.place = Place::Synced { floor };
@@ -553,10 +541,5 @@ pub(super) fn push(
     let bytes = OVERHEAD_BYTES
         + response.cancel_reason.len()
         + response.events.iter().map(|event| event.len()).sum::<usize>();
-    send_queue.push(Queued {
-        response,
-        fragment,
-        bytes,
-        permit,
-    });
+    send_queue.push(Queued { response, fragment, bytes, permit });
 }

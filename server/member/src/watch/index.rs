@@ -16,10 +16,7 @@ pub(crate) struct GroupIndex {
 impl GroupIndex {
     /// Creates an empty index.
     pub(crate) fn new() -> Self {
-        Self {
-            keys: HashMap::new(),
-            ranges: IntervalTree::new(),
-        }
+        Self { keys: HashMap::new(), ranges: IntervalTree::new() }
     }
 
     /// Adds a watcher of `range`.

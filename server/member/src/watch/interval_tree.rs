@@ -38,12 +38,7 @@ struct Node {
 impl IntervalTree {
     /// Creates an empty tree.
     pub(crate) fn new() -> Self {
-        Self {
-            nodes: Vec::new(),
-            free: Vec::new(),
-            root: None,
-            chance: 0x9e37_79b9_7f4a_7c15,
-        }
+        Self { nodes: Vec::new(), free: Vec::new(), root: None, chance: 0x9e37_79b9_7f4a_7c15 }
     }
 
     /// Adds a watcher of `start..end`.
@@ -174,10 +169,8 @@ impl IntervalTree {
         let mut furthest = at;
         for child in [node.left, node.right].into_iter().flatten() {
             let candidate = self.node(child).furthest;
-            if compare_ends(
-                self.node(candidate).end.as_ref(),
-                self.node(furthest).end.as_ref(),
-            ) == Ordering::Greater
+            if compare_ends(self.node(candidate).end.as_ref(), self.node(furthest).end.as_ref())
+                == Ordering::Greater
             {
                 furthest = candidate;
             }
@@ -267,9 +260,7 @@ mod tests {
     }
 
     fn depth(tree: &IntervalTree, link: Link) -> usize {
-        link.map_or(0, |at| {
-            1 + depth(tree, tree.node(at).left).max(depth(tree, tree.node(at).right))
-        })
+        link.map_or(0, |at| 1 + depth(tree, tree.node(at).left).max(depth(tree, tree.node(at).right)))
     }
 
     proptest! {

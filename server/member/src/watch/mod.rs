@@ -110,10 +110,7 @@ pub struct WatchOptions {
 impl WatchOptions {
     /// Creates options with the fragment size that etcd derives from `--max-request-bytes`.
     pub fn new(progress_interval: Duration, max_request_bytes: usize) -> Self {
-        Self {
-            progress_interval,
-            fragment_bytes: max_request_bytes + GRPC_OVERHEAD_BYTES,
-        }
+        Self { progress_interval, fragment_bytes: max_request_bytes + GRPC_OVERHEAD_BYTES }
     }
 }
 
@@ -146,18 +143,9 @@ impl WatchHub {
     /// The future returns an error if the store cannot be read, and the process must then stop. It returns
     /// `Ok` once the node has stopped, or all handles and streams are dropped. Dropping it ends all streams.
     pub fn start(node: Node, options: WatchOptions) -> (Self, impl Future<Output = Result<(), Fault>>) {
-        let identity = Identity {
-            cluster_id: node.cluster_id(),
-            member_id: node.id(),
-        };
+        let identity = Identity { cluster_id: node.cluster_id(), member_id: node.id() };
         let source = Arc::new(StoreSource::new(node.reader().clone()));
-        Self::over(
-            source,
-            identity,
-            node.applied_revisions(),
-            options,
-            node.watchers_flag(),
-        )
+        Self::over(source, identity, node.applied_revisions(), options, node.watchers_flag())
     }
 
     /// Creates a hub over any event source, so that tests can supply their own.
@@ -177,14 +165,7 @@ impl WatchHub {
             gauges: gauges.clone(),
             pending_events: Arc::default(),
         };
-        let task = HubTask::new(
-            source,
-            identity,
-            applied,
-            inbox,
-            options.progress_interval,
-            gauges,
-        );
+        let task = HubTask::new(source, identity, applied, inbox, options.progress_interval, gauges);
         (hub, task.run())
     }
 
@@ -214,12 +195,6 @@ impl WatchHub {
     /// Opens a stream for `client`.
     pub(crate) fn open_stream_from(&self, client: Client) -> WatchStream {
         let id = self.next_stream.fetch_add(1, Ordering::Relaxed);
-        WatchStream::open(
-            id,
-            client,
-            self.messages.clone(),
-            self.fragment_bytes,
-            self.pending_events.clone(),
-        )
+        WatchStream::open(id, client, self.messages.clone(), self.fragment_bytes, self.pending_events.clone())
     }
 }

@@ -133,12 +133,8 @@ mod tests {
 
     fn with_administrator(auth: &Auth, name: &str) -> Auth {
         let (user, role) = (name.to_owned(), ROOT.to_owned());
-        let added = auth
-            .with(AuthChange::UserAdd {
-                user: user.clone(),
-                hash: Some(Secret::new(b"old")),
-            })
-            .unwrap();
+        let added =
+            auth.with(AuthChange::UserAdd { user: user.clone(), hash: Some(Secret::new(b"old")) }).unwrap();
         added.with(AuthChange::UserGrantRole { user, role }).unwrap()
     }
 
@@ -160,29 +156,15 @@ mod tests {
     fn outlasts(change: impl Fn(&Auth) -> Auth) -> [bool; 2] {
         let users = with_administrator(&with_administrator(&Auth::default(), ROOT), "user");
         let auth = Arc::new(enabled(&users));
-        let token = Actor {
-            name: "user".into(),
-            revision: auth.revision(),
-        };
+        let token = Actor { name: "user".into(), revision: auth.revision() };
         let present = || Present { revision: 1, term: 1 };
         [token, Actor::named("user")].map(|actor| {
-            let identity = Identity {
-                cluster_id: 1,
-                member_id: 1,
-            };
+            let identity = Identity { cluster_id: 1, member_id: 1 };
             let mut hub = Hub::new(identity, 1);
             let watch = |hub: &mut Hub, stream| {
                 hub.open(stream, Arc::new(SendQueue::new(Arc::default())));
-                let create = WatchCreateRequest {
-                    key: "k".into(),
-                    ..Default::default()
-                };
-                hub.request(
-                    stream,
-                    Request::CreateAs(Some(actor.clone()), create),
-                    None,
-                    present(),
-                );
+                let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
+                hub.request(stream, Request::CreateAs(Some(actor.clone()), create), None, present());
             };
             hub.enforce(auth.clone(), present);
             watch(&mut hub, 1);
@@ -199,9 +181,7 @@ mod tests {
 
     #[test]
     fn a_watcher_ends_with_its_user_although_the_name_is_taken_again() {
-        let delete = || AuthChange::UserDelete {
-            user: "user".to_owned(),
-        };
+        let delete = || AuthChange::UserDelete { user: "user".to_owned() };
         let replace = |auth: &Auth| with_administrator(&auth.with(delete()).unwrap(), "user");
         assert_eq!(outlasts(replace), [false, false]);
     }

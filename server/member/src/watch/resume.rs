@@ -73,11 +73,7 @@ impl Hub {
     /// Returns the risks of resuming the watchers of `stream`. The other member's event ring is assumed to
     /// hold the revisions from `recent_from` on.
     pub(crate) fn resumption(&self, stream: StreamId, recent_from: u64) -> Resumption {
-        let slots = self
-            .streams
-            .get(&stream)
-            .into_iter()
-            .flat_map(|state| state.watchers.values());
+        let slots = self.streams.get(&stream).into_iter().flat_map(|state| state.watchers.values());
         let mut resumption = Resumption::default();
         for watcher in slots.map(|slot| self.watchers.at(*slot)) {
             match watcher.place {

@@ -48,10 +48,7 @@ impl Schedule {
 
     /// Returns a watcher to the place that it had before [`Schedule::take`], because it has not been served.
     pub(super) fn put_back(&mut self, stream: StreamId, slot: Slot, rank: Rank) {
-        let line = self.lines.entry(stream).or_insert_with(|| Line {
-            rank,
-            waiting: BTreeSet::new(),
-        });
+        let line = self.lines.entry(stream).or_insert_with(|| Line { rank, waiting: BTreeSet::new() });
         line.waiting.insert((rank, slot));
         self.ready.insert((line.rank, stream));
     }
@@ -108,10 +105,7 @@ impl Schedule {
                 blocked.push((rank, stream));
                 continue;
             }
-            let first = self.lines[&stream]
-                .waiting
-                .iter()
-                .take(2 * TURNS_MAX - candidates.len());
+            let first = self.lines[&stream].waiting.iter().take(2 * TURNS_MAX - candidates.len());
             candidates.extend(first.map(|&(rank, slot)| (stream, slot, rank)));
         }
         for entry in &blocked {
@@ -121,10 +115,7 @@ impl Schedule {
         for &(stream, slot, rank) in &candidates {
             self.leave(stream, slot, rank);
         }
-        candidates
-            .into_iter()
-            .map(|(_, slot, rank)| (slot, rank))
-            .collect()
+        candidates.into_iter().map(|(_, slot, rank)| (slot, rank)).collect()
     }
 
     /// Returns every waiting watcher with its rank.
@@ -182,39 +173,15 @@ mod tests {
         let cases = [
             ("nothing waits", ". *", ""),
             ("one watcher gets every turn", "+a1 . . .", "a1 a1 a1"),
-            (
-                "the watchers of a stream alternate",
-                "+a1 +a2 +a3 . . . .",
-                "a1 a2 a3 a1",
-            ),
-            (
-                "streams get equal turns",
-                "+a1 +a2 +a3 +b1 . . . . . .",
-                "a1 b1 a2 b1 a3 b1",
-            ),
-            (
-                "a new stream goes last",
-                "+a1 +b1 . +c1 . . . .",
-                "a1 b1 a1 c1 b1",
-            ),
+            ("the watchers of a stream alternate", "+a1 +a2 +a3 . . . .", "a1 a2 a3 a1"),
+            ("streams get equal turns", "+a1 +a2 +a3 +b1 . . . . . .", "a1 b1 a2 b1 a3 b1"),
+            ("a new stream goes last", "+a1 +b1 . +c1 . . . .", "a1 b1 a1 c1 b1"),
             ("a new watcher goes last", "+a1 +a2 . +a3 . . .", "a1 a2 a1 a3"),
-            (
-                "constant newcomers starve no watcher",
-                "+a1 +b1 . +c1 . +d1 . +e1 .",
-                "a1 b1 a1 c1",
-            ),
+            ("constant newcomers starve no watcher", "+a1 +b1 . +c1 . +d1 . +e1 .", "a1 b1 a1 c1"),
             ("a blocked stream is skipped", "+a1 +b1 !a . .", "b1 b1"),
             ("and keeps its place", "+a1 +b1 +c1 !a . =a . .", "b1 a1 c1"),
-            (
-                "a watcher that has left is not served",
-                "+a1 +a2 +b1 -a1 -b1 . .",
-                "a2 a2",
-            ),
-            (
-                "one read serves several streams",
-                "+a1 +b1 +c1 +d1 +d2 *",
-                "a1 b1 c1",
-            ),
+            ("a watcher that has left is not served", "+a1 +a2 +b1 -a1 -b1 . .", "a2 a2"),
+            ("one read serves several streams", "+a1 +b1 +c1 +d1 +d2 *", "a1 b1 c1"),
             ("a watcher that has caught up is done", "+a1 +b1 * * *", "a1 b1"),
         ];
         for (name, script, expected) in cases {

@@ -89,12 +89,7 @@ impl SendQueue {
 
     /// Creates an empty queue with the given limits.
     pub(crate) fn bounded(responses_max: usize, bytes_max: usize) -> Self {
-        Self {
-            responses_max,
-            bytes_max,
-            inner: Mutex::new(Inner::default()),
-            pending_events: Arc::default(),
-        }
+        Self { responses_max, bytes_max, inner: Mutex::new(Inner::default()), pending_events: Arc::default() }
     }
 
     fn is_full(&self, inner: &Inner) -> bool {
@@ -147,10 +142,7 @@ impl SendQueue {
         let mut inner = self.inner.lock();
         let Some(queued) = inner.queue.pop_front() else {
             if inner.ended {
-                return Poll::Ready(Taken {
-                    queued: None,
-                    notify_hub: false,
-                });
+                return Poll::Ready(Taken { queued: None, notify_hub: false });
             }
             inner.reader = Some(waker.clone());
             return Poll::Pending;
@@ -164,10 +156,7 @@ impl SendQueue {
         self.pending_events.add(-queued.events());
         let notify_hub = inner.hub_waits && self.has_drained(&inner);
         inner.hub_waits &= !notify_hub;
-        Poll::Ready(Taken {
-            queued: Some(queued),
-            notify_hub,
-        })
+        Poll::Ready(Taken { queued: Some(queued), notify_hub })
     }
 
     /// Closes the queue. The stream ends after the responses already queued.
@@ -192,10 +181,8 @@ mod tests {
         let pending = Arc::new(Gauge::default());
         let queue = SendQueue::new(pending.clone());
         for events in [2, 3] {
-            let response = WatchResponse {
-                events: vec![bytes::Bytes::new(); events],
-                ..WatchResponse::default()
-            };
+            let response =
+                WatchResponse { events: vec![bytes::Bytes::new(); events], ..WatchResponse::default() };
             crate::watch::hub::push(&queue, response, false, None);
         }
         assert_eq!(pending.get(), 5);

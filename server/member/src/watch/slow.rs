@@ -39,10 +39,9 @@ impl Hub {
             let stream = self.streams.get(&watcher.stream)?;
             let (key, range_end) = match &watcher.range {
                 WatchedRange::Key(key) => (Bytes::copy_from_slice(key), Bytes::new()),
-                WatchedRange::Range(range) => (
-                    range.start.clone(),
-                    range.end.clone().unwrap_or(Bytes::from_static(&[0])),
-                ),
+                WatchedRange::Range(range) => {
+                    (range.start.clone(), range.end.clone().unwrap_or(Bytes::from_static(&[0])))
+                }
             };
             Some(SlowWatcher {
                 remote: stream.client.remote,

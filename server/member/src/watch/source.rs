@@ -67,10 +67,7 @@ impl Past for StoreSource {
 
 impl Source for StoreSource {
     fn present(&self) -> Present {
-        Present {
-            revision: self.reader.revision(),
-            term: self.reader.applied().map_or(0, |at| at.term),
-        }
+        Present { revision: self.reader.revision(), term: self.reader.applied().map_or(0, |at| at.term) }
     }
 
     fn ring(&self, from: u64, present: u64) -> RingRead {

@@ -96,13 +96,7 @@ impl WatchStream {
                 hub: hub.clone(),
                 permits: Arc::new(Semaphore::new(STREAM_REQUESTS_MAX)),
             },
-            responses: WatchResponses {
-                id,
-                hub,
-                send_queue,
-                fragments: VecDeque::new(),
-                fragment_bytes,
-            },
+            responses: WatchResponses { id, hub, send_queue, fragments: VecDeque::new(), fragment_bytes },
         }
     }
 

@@ -28,12 +28,8 @@ impl Hub {
         past: &impl Past,
     ) -> Result<(), Fault> {
         assert_eq!(batch.revision, self.next, "the ring skipped a revision");
-        debug_assert!(
-            self.selected.is_empty(),
-            "events of an earlier revision would be sent again"
-        );
-        self.select_synced(batch, past)
-            .inspect_err(|_| self.selected.clear())?;
+        debug_assert!(self.selected.is_empty(), "events of an earlier revision would be sent again");
+        self.select_synced(batch, past).inspect_err(|_| self.selected.clear())?;
         self.next += 1;
         let mut selected = std::mem::take(&mut self.selected);
         // The sort is stable, so each watcher's events stay in their order.
@@ -67,10 +63,8 @@ impl Hub {
                 let watcher = self.watchers.at(*slot);
                 let begun = matches!(watcher.place, Place::Synced { floor } if floor <= batch.revision);
                 if begun && watcher.filters.pass(event.kind) {
-                    self.selected.push(Selected {
-                        watcher: *slot,
-                        event: encoder.bytes(watcher.prev_kv, past)?,
-                    });
+                    self.selected
+                        .push(Selected { watcher: *slot, event: encoder.bytes(watcher.prev_kv, past)? });
                 }
             }
         }

@@ -63,10 +63,7 @@ pub(crate) struct Gauges {
 impl Gauges {
     /// Returns gauges that also keep `has_watchers` up to date.
     pub(crate) fn with_flag(has_watchers: Arc<AtomicBool>) -> Self {
-        Self {
-            has_watchers,
-            ..Self::default()
-        }
+        Self { has_watchers, ..Self::default() }
     }
 
     /// Returns the values as of the task's last slice of work.
@@ -80,12 +77,10 @@ impl Gauges {
     }
 
     fn write(&self, hub: &Hub) {
-        self.has_watchers
-            .store(hub.watcher_count() > 0, Ordering::Relaxed);
+        self.has_watchers.store(hub.watcher_count() > 0, Ordering::Relaxed);
         self.streams.store(hub.stream_count() as u64, Ordering::Relaxed);
         self.watchers.store(hub.watcher_count() as u64, Ordering::Relaxed);
-        self.slow_watchers
-            .store(hub.unsynced_count() as u64, Ordering::Relaxed);
+        self.slow_watchers.store(hub.unsynced_count() as u64, Ordering::Relaxed);
         self.events.store(hub.event_count(), Ordering::Relaxed);
     }
 }
@@ -143,10 +138,8 @@ impl<S: Source> HubTask<S> {
         loop {
             self.applied.borrow_and_update();
             let busy;
-            (self, busy) = self
-                .work()
-                .await
-                .inspect_err(|fault| error!(%fault, "watch hub cannot read the store"))?;
+            (self, busy) =
+                self.work().await.inspect_err(|fault| error!(%fault, "watch hub cannot read the store"))?;
             self.gauges.write(&self.hub);
             if busy {
                 tokio::task::yield_now().await;
@@ -291,8 +284,7 @@ impl<S: Source> HubTask<S> {
             Message::Resumption(stream, recent_from, reply) => {
                 // The stream may have been dropped.
                 let _ = reply.send(self.hub.resumption(stream, recent_from));
-                self.hub
-                    .notify_old_watchers(stream, recent_from, self.source.present());
+                self.hub.notify_old_watchers(stream, recent_from, self.source.present());
             }
             Message::Slowest(reply) => drop(reply.send(self.hub.slowest())),
         }
@@ -306,11 +298,7 @@ impl<S: Source> HubTask<S> {
         };
         let may_wait = turns.iter().any(may_read);
         let finish = move || self.hub.finish_turns(turns, &*self.source).map(|()| self);
-        if may_wait {
-            output_of(spawn_blocking(finish)).await
-        } else {
-            finish()
-        }
+        if may_wait { output_of(spawn_blocking(finish)).await } else { finish() }
     }
 
     /// Starts reads of history for the unsynced watchers whose turn it is.
@@ -348,11 +336,8 @@ impl<S: Source> HubTask<S> {
     fn schedule_progress(&mut self, stream: StreamId) {
         const SPREAD: u64 = 1024;
         let spread = (stream.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % SPREAD;
-        let extra = self
-            .progress_interval
-            .mul_f64(spread as f64 / SPREAD as f64 / 10.0);
-        self.progress_due
-            .insert((Instant::now() + self.progress_interval + extra, stream));
+        let extra = self.progress_interval.mul_f64(spread as f64 / SPREAD as f64 / 10.0);
+        self.progress_due.insert((Instant::now() + self.progress_interval + extra, stream));
     }
 }
 

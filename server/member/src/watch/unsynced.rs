@@ -62,18 +62,9 @@ impl Hub {
             let Place::Unsynced { position, .. } = watcher.place else {
                 unreachable!("only unsynced watchers are scheduled");
             };
-            let interest = Interest {
-                range: watcher.range.clone(),
-                filters: watcher.filters,
-                prev_kv: watcher.prev_kv,
-            };
-            Turn {
-                slot,
-                rank,
-                interest,
-                position,
-                has_moved: watcher.has_moved,
-            }
+            let interest =
+                Interest { range: watcher.range.clone(), filters: watcher.filters, prev_kv: watcher.prev_kv };
+            Turn { slot, rank, interest, position, has_moved: watcher.has_moved }
         };
         taken.into_iter().map(turn).collect()
     }
@@ -93,15 +84,8 @@ impl Hub {
         let mut recent_bytes_left = RECENT_BYTES_MAX;
         for (turn, outcome) in turns {
             // The watcher may have been canceled during the read, and another may have its slot.
-            let place = Place::Unsynced {
-                position: turn.position,
-                rank: turn.rank,
-            };
-            let Some(watcher) = self
-                .watchers
-                .get(turn.slot)
-                .filter(|watcher| watcher.place == place)
-            else {
+            let place = Place::Unsynced { position: turn.position, rank: turn.rank };
+            let Some(watcher) = self.watchers.get(turn.slot).filter(|watcher| watcher.place == place) else {
                 continue;
             };
             let stream = watcher.stream;
@@ -111,11 +95,7 @@ impl Hub {
                     self.schedule.served(stream);
                     self.end_compacted(turn.slot, compacted, present);
                 }
-                Outcome::Events {
-                    mut responses,
-                    mut next,
-                    is_last,
-                } if has_capacity => {
+                Outcome::Events { mut responses, mut next, is_last } if has_capacity => {
                     if is_last {
                         let last = self.current(present);
                         let recent =
@@ -192,9 +172,7 @@ fn read_ring(
     bytes_left: &mut usize,
     source: &impl Source,
 ) -> Result<Vec<Response>, Fault> {
-    let is_near = last
-        .checked_sub(*next)
-        .is_some_and(|gap| gap < RECENT_EVENTS_MAX as u64);
+    let is_near = last.checked_sub(*next).is_some_and(|gap| gap < RECENT_EVENTS_MAX as u64);
     let Some(RingRead::Batches(batches)) = is_near.then(|| source.ring(*next, last)) else {
         return Ok(Vec::new());
     };
@@ -205,9 +183,8 @@ fn read_ring(
             break;
         }
         let own = batch.events.iter();
-        let mut own = own
-            .filter(|event| span.contains(&event.key) && interest.filters.pass(event.kind))
-            .peekable();
+        let mut own =
+            own.filter(|event| span.contains(&event.key) && interest.filters.pass(event.kind)).peekable();
         if *bytes_left == 0 && own.peek().is_some() {
             break;
         }
@@ -240,10 +217,7 @@ impl Hub {
             };
             let mut found = Vec::new();
             self.synced.matches(key, &mut found);
-            assert_eq!(
-                found.contains(&slot),
-                matches!(watcher.place, Place::Synced { .. })
-            );
+            assert_eq!(found.contains(&slot), matches!(watcher.place, Place::Synced { .. }));
             if let Place::Unsynced { position, rank } = watcher.place {
                 assert_ne!(waiting.remove(&(slot, rank)), reading.contains(&(slot, rank)));
                 behind.insert((position, slot));

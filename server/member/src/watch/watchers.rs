@@ -123,23 +123,17 @@ impl WatcherSlab {
 
     /// Returns the watcher in `slot`. Panics if it is vacant, which a slot in an index or a stream never is.
     pub(crate) fn at(&self, slot: Slot) -> &Watcher {
-        self.slots[slot as usize]
-            .as_ref()
-            .expect("a watcher leaves every index before it leaves the slab")
+        self.slots[slot as usize].as_ref().expect("a watcher leaves every index before it leaves the slab")
     }
 
     /// Returns the watcher in `slot` for modification. Panics if the slot is vacant.
     pub(crate) fn at_mut(&mut self, slot: Slot) -> &mut Watcher {
-        self.slots[slot as usize]
-            .as_mut()
-            .expect("a watcher leaves every index before it leaves the slab")
+        self.slots[slot as usize].as_mut().expect("a watcher leaves every index before it leaves the slab")
     }
 
     /// All watchers, by slot.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &Watcher)> {
-        (0..)
-            .zip(&self.slots)
-            .filter_map(|(slot, watcher)| Some((slot, watcher.as_ref()?)))
+        (0..).zip(&self.slots).filter_map(|(slot, watcher)| Some((slot, watcher.as_ref()?)))
     }
 
     /// Number of watchers.

@@ -20,12 +20,8 @@ const STEPS_MULTIPLE: u64 = 16;
 const LOGGED_MULTIPLE: u64 = 9;
 
 /// What any request may cost in addition.
-const CONSTANT: Cost = Cost {
-    peak_bytes: 48 << 10,
-    allocated_bytes: 96 << 10,
-    steps: 32,
-    logged_bytes: 8 << 10,
-};
+const CONSTANT: Cost =
+    Cost { peak_bytes: 48 << 10, allocated_bytes: 96 << 10, steps: 32, logged_bytes: 8 << 10 };
 
 /// The cost of ten times the size in one dimension, in percent. Buffers that double take the 20% above 1,000.
 const TOUCHED_PERCENT: u64 = 1200;
@@ -58,18 +54,13 @@ fn bound_by_size(size: Size) -> Measures {
 
 /// Returns the most that a request of `size` may cost, if it cost `smaller` with a tenth of `dimension`.
 fn bound_by_growth(workload: &Workload, dimension: Dimension, size: Size, smaller: Measures) -> Measures {
-    let percent = if workload.touches(dimension) {
-        TOUCHED_PERCENT
-    } else {
-        UNTOUCHED_PERCENT
-    };
+    let percent = if workload.touches(dimension) { TOUCHED_PERCENT } else { UNTOUCHED_PERCENT };
     let mut slack = CONSTANT;
     if dimension == Watchers {
         slack.steps += DEEPER_TREE_STEPS * size.items;
     }
-    let [peak, allocated, steps, logged] = combine(smaller, slack.measures(), |cost, slack| {
-        (cost + slack) * percent / 100
-    });
+    let [peak, allocated, steps, logged] =
+        combine(smaller, slack.measures(), |cost, slack| (cost + slack) * percent / 100);
     let may_begin_streaming = workload.touches(dimension) && size.response_bytes >= STREAMED_BYTES_MIN;
     let passes = if may_begin_streaming { STREAMED_PASSES } else { 1 };
     [peak, passes * allocated, passes * steps, logged]
@@ -101,11 +92,7 @@ pub async fn check(trials: &mut Trials, workload: &Workload, mut shapes: Vec<Sha
                 break;
             }
         }
-        failures.extend(
-            exceeded
-                .iter()
-                .map(|excess| format!("{workload:?} {shape:?}: {excess}")),
-        );
+        failures.extend(exceeded.iter().map(|excess| format!("{workload:?} {shape:?}: {excess}")));
         costs.insert(shape, lowest);
     }
     failures
@@ -115,7 +102,5 @@ pub async fn check(trials: &mut Trials, workload: &Workload, mut shapes: Vec<Sha
 fn excesses(cost: Measures, bound: Measures, basis: &str) -> Vec<String> {
     let measures = Cost::NAMES.into_iter().zip(cost.into_iter().zip(bound));
     let exceeded = measures.filter(|(_, (cost, bound))| cost > bound);
-    exceeded
-        .map(|(name, (cost, bound))| format!("{cost} {name}, but {basis} allows {bound}"))
-        .collect()
+    exceeded.map(|(name, (cost, bound))| format!("{cost} {name}, but {basis} allows {bound}")).collect()
 }

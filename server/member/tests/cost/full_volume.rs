@@ -14,40 +14,23 @@ const FREE_BYTES: u64 = 1 << 20;
 
 async fn full_member() -> Member {
     let member = Member::start(DiskSpace::new(FREE_BYTES, 1 << 30)).await;
-    let put = Call::of(
-        "KV/Put",
-        &pb::PutRequest {
-            key: "k".into(),
-            ..Default::default()
-        },
-    );
+    let put = Call::of("KV/Put", &pb::PutRequest { key: "k".into(), ..Default::default() });
     assert_no_space(member.call("root", &put).await);
     member
 }
 
 fn assert_no_space(outcome: Result<u64, String>) {
-    assert!(
-        outcome.as_ref().is_err_and(|error| error.contains("exceeded")),
-        "{outcome:?}"
-    );
+    assert!(outcome.as_ref().is_err_and(|error| error.contains("exceeded")), "{outcome:?}");
 }
 
 fn delete(random: &mut Random, key_bytes: usize) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: noise(random, key_bytes),
-        ..Default::default()
-    }
+    pb::DeleteRangeRequest { key: noise(random, key_bytes), ..Default::default() }
 }
 
 /// Returns requests without a put, of about `bytes` each, which do not compress.
 fn writes_without_puts(random: &mut Random, bytes: usize) -> Vec<Call> {
     let mut reads = vec![Request::RequestDeleteRange(delete(random, 1))];
-    let read = |_| {
-        Request::RequestRange(pb::RangeRequest {
-            key: noise(random, 100),
-            ..Default::default()
-        })
-    };
+    let read = |_| Request::RequestRange(pb::RangeRequest { key: noise(random, 100), ..Default::default() });
     reads.extend((0..bytes / 100).map(read));
     let grant = pb::AuthRoleGrantPermissionRequest {
         name: "absent".into(),
@@ -75,15 +58,9 @@ async fn a_write_that_would_take_the_free_space_is_refused_before_it_is_logged()
 
 #[tokio::test(start_paused = true)]
 async fn a_small_put_does_not_carry_a_large_entry_onto_a_nearly_full_volume() {
-    let (member, mut random) = (
-        Member::start(DiskSpace::new(FREE_BYTES, 16 << 20)).await,
-        Random::new(1),
-    );
+    let (member, mut random) = (Member::start(DiskSpace::new(FREE_BYTES, 16 << 20)).await, Random::new(1));
     for (bytes, fits) in [(FREE_BYTES / 2, false), (FREE_BYTES / 8, true)] {
-        let put = pb::PutRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
+        let put = pb::PutRequest { key: "k".into(), ..Default::default() };
         let request = pb::TxnRequest {
             failure: txn([Request::RequestDeleteRange(delete(&mut random, bytes as usize))]).success,
             ..txn([Request::RequestPut(put)])
@@ -101,10 +78,7 @@ async fn a_burst_of_writes_without_puts_is_paced() {
     join_all(calls.iter().map(|call| member.call("root", call))).await;
     let (logged, simulated) = (member.logged_bytes() - before, began.elapsed());
     assert!(logged > calls.len() as u64 * 40_000, "not all writes were logged");
-    assert!(
-        logged < (simulated.as_secs() + 1) * FREE_BYTES / 5,
-        "{logged} bytes in {simulated:?}"
-    );
+    assert!(logged < (simulated.as_secs() + 1) * FREE_BYTES / 5, "{logged} bytes in {simulated:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,25 +86,16 @@ async fn deletions_get_through() {
     let (member, mut random) = (full_member().await, Random::new(1));
     let began = Instant::now();
     for _ in 0..100 {
-        member
-            .call("root", &Call::of("KV/DeleteRange", &delete(&mut random, 200)))
-            .await
-            .unwrap();
+        member.call("root", &Call::of("KV/DeleteRange", &delete(&mut random, 200))).await.unwrap();
     }
     assert!(began.elapsed().as_millis() < 500, "small deletions were paced");
     let long_keys = txn((0..128).map(|_| Request::RequestDeleteRange(delete(&mut random, 300))));
     // The plain form of this command is larger than the limit of a write, but it compresses.
     let many_keys = txn((0..3000).map(|number| {
         let key = format!("/{}/{number}", "registry".repeat(20)).into();
-        Request::RequestDeleteRange(pb::DeleteRangeRequest {
-            key,
-            ..Default::default()
-        })
+        Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
     }));
     for deletions in [long_keys, many_keys] {
-        member
-            .call("root", &Call::of("KV/Txn", &deletions))
-            .await
-            .unwrap();
+        member.call("root", &Call::of("KV/Txn", &deletions)).await.unwrap();
     }
 }

@@ -46,11 +46,7 @@ async fn check(pairs: usize, workloads: impl Fn(&mut Random) -> Vec<Workload>) {
             shapes.extend(Shape::singles());
             failures.extend(bounds::check(&mut trials, &workload, shapes).await);
         }
-        assert!(
-            failures.is_empty(),
-            "KELSON_SEED={seed}:\n{}",
-            failures.join("\n")
-        );
+        assert!(failures.is_empty(), "KELSON_SEED={seed}:\n{}", failures.join("\n"));
     }
 }
 
@@ -69,20 +65,8 @@ async fn reads_between_the_writes_of_a_transaction() {
 #[tokio::test(start_paused = true)]
 async fn transactions_of_writes() {
     let mixes = [
-        vec![Put {
-            prev_kv: true,
-            ignore_lease: false,
-        }],
-        vec![
-            Delete {
-                prev_kv: false,
-                as_range: false,
-            },
-            Put {
-                prev_kv: false,
-                ignore_lease: true,
-            },
-        ],
+        vec![Put { prev_kv: true, ignore_lease: false }],
+        vec![Delete { prev_kv: false, as_range: false }, Put { prev_kv: false, ignore_lease: true }],
         vec![GuardedPut],
     ];
     check(2, |_| mixes.clone().map(Workload::Txn).into()).await;
@@ -91,16 +75,8 @@ async fn transactions_of_writes() {
 #[tokio::test(start_paused = true)]
 async fn single_operations_leases_and_roles() {
     check(3, |random| {
-        let others = [
-            Workload::LeaseKeys,
-            Workload::LeaseRevoke,
-            Workload::RoleAdd,
-            Workload::RoleDelete,
-        ];
-        (0..3)
-            .map(|_| Workload::random_single(random))
-            .chain(others)
-            .collect()
+        let others = [Workload::LeaseKeys, Workload::LeaseRevoke, Workload::RoleAdd, Workload::RoleDelete];
+        (0..3).map(|_| Workload::random_single(random)).chain(others).collect()
     })
     .await;
 }

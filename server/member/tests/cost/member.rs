@@ -43,10 +43,7 @@ impl Call {
         let mut frame = vec![0];
         frame.put_u32(request.encoded_len() as u32);
         frame.extend(request.encode_to_vec());
-        Self {
-            path: format!("/etcdserverpb.{method}"),
-            frame: frame.into(),
-        }
+        Self { path: format!("/etcdserverpb.{method}"), frame: frame.into() }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -74,10 +71,7 @@ impl Member {
             id: 1,
             cluster_id: 1,
             data_dir: "/member".into(),
-            bootstrap: vec![BootstrapMember {
-                id: 1,
-                peer_urls: vec!["http://member:2380".into()],
-            }],
+            bootstrap: vec![BootstrapMember { id: 1, peer_urls: vec!["http://member:2380".into()] }],
             max_request_bytes: 16 << 20,
             ..NodeConfig::default()
         };
@@ -106,10 +100,7 @@ impl Member {
         }
         let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
         let root = [
-            AuthChange::UserAdd {
-                user: user.clone(),
-                hash: None,
-            },
+            AuthChange::UserAdd { user: user.clone(), hash: None },
             AuthChange::UserGrantRole { user, role },
         ];
         member.change_auth(root).await;
@@ -126,8 +117,7 @@ impl Member {
     }
 
     pub async fn change_auth(&self, changes: impl IntoIterator<Item = AuthChange>) {
-        self.apply(changes.into_iter().map(|change| Command::Auth(Box::new(change))))
-            .await;
+        self.apply(changes.into_iter().map(|change| Command::Auth(Box::new(change)))).await;
     }
 
     pub fn revision(&self) -> i64 {
@@ -170,10 +160,7 @@ impl Member {
                 key: prefix.into(),
                 ..Default::default()
             };
-            requests
-                .create_as(Some(Actor::named(user)), create)
-                .await
-                .unwrap();
+            requests.create_as(Some(Actor::named(user)), create).await.unwrap();
             let created = responses.next().await.unwrap();
             assert!(created.created && !created.canceled);
         }

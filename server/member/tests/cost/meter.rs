@@ -25,12 +25,7 @@ impl Cost {
     pub const NAMES: [&str; 4] = ["peak bytes", "allocated bytes", "steps", "logged bytes"];
 
     pub fn measures(self) -> Measures {
-        [
-            self.peak_bytes,
-            self.allocated_bytes,
-            self.steps,
-            self.logged_bytes,
-        ]
+        [self.peak_bytes, self.allocated_bytes, self.steps, self.logged_bytes]
     }
 }
 
@@ -41,11 +36,7 @@ struct Heap {
     allocated: u64,
 }
 
-const UNUSED: Heap = Heap {
-    live: 0,
-    peak: 0,
-    allocated: 0,
-};
+const UNUSED: Heap = Heap { live: 0, peak: 0, allocated: 0 };
 
 thread_local! {
     static HEAP: Cell<Heap> = const { Cell::new(UNUSED) };
@@ -96,9 +87,7 @@ impl Meter {
     pub fn start() -> Self {
         HEAP.set(UNUSED);
         IGNORED_STEPS.set(0);
-        Self {
-            steps_before: work::steps(),
-        }
+        Self { steps_before: work::steps() }
     }
 
     pub fn stop(self, logged_bytes: u64) -> Cost {

@@ -78,10 +78,9 @@ impl<'a> Generator<'a> {
                     self.stored_key('k', number, id);
                 }
                 match workload {
-                    Workload::LeaseKeys => Call::of(
-                        "Lease/LeaseTimeToLive",
-                        &pb::LeaseTimeToLiveRequest { id, keys: true },
-                    ),
+                    Workload::LeaseKeys => {
+                        Call::of("Lease/LeaseTimeToLive", &pb::LeaseTimeToLiveRequest { id, keys: true })
+                    }
                     _ => Call::of("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id }),
                 }
             }
@@ -94,10 +93,7 @@ impl<'a> Generator<'a> {
                 Call::of("Auth/RoleDelete", &pb::AuthRoleDeleteRequest { role })
             }
         };
-        setup.push(Command::Txn(Txn {
-            success: self.puts,
-            ..Txn::default()
-        }));
+        setup.push(Command::Txn(Txn { success: self.puts, ..Txn::default() }));
         self.size.request_bytes = call.bytes();
         (setup, call, self.size)
     }
@@ -125,26 +121,15 @@ impl<'a> Generator<'a> {
                 let key = self.key('k', number);
                 Request::RequestPut(self.put(key))
             }
-            Operation::Put {
-                prev_kv,
-                ignore_lease,
-            } => {
+            Operation::Put { prev_kv, ignore_lease } => {
                 let key = self.stored_key('k', number, 0);
-                Request::RequestPut(pb::PutRequest {
-                    prev_kv,
-                    ignore_lease,
-                    ..self.put(key)
-                })
+                Request::RequestPut(pb::PutRequest { prev_kv, ignore_lease, ..self.put(key) })
             }
             Operation::Delete { prev_kv, as_range } => {
                 let key = self.stored_key('k', number, 0);
                 let end = as_range.then(|| format!("{}k{number:04}~", self.prefix));
                 let range_end = end.unwrap_or_default().into();
-                Request::RequestDeleteRange(pb::DeleteRangeRequest {
-                    key,
-                    range_end,
-                    prev_kv,
-                })
+                Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv })
             }
             Operation::GuardedPut => {
                 self.size.items += 2;
@@ -194,11 +179,7 @@ impl<'a> Generator<'a> {
 
     fn put(&mut self, key: Bytes) -> pb::PutRequest {
         let value = noise(&mut self.random, self.shape.size(ValueBytes));
-        pb::PutRequest {
-            key,
-            value,
-            ..Default::default()
-        }
+        pb::PutRequest { key, value, ..Default::default() }
     }
 
     /// Returns a key that does not exist.
@@ -212,12 +193,7 @@ impl<'a> Generator<'a> {
     fn stored_key(&mut self, group: char, number: usize, lease: i64) -> Bytes {
         let key = self.key(group, number);
         let value = noise(&mut self.random, self.shape.size(ValueBytes));
-        self.puts.push(TxnOp::Put(Put {
-            key: key.clone(),
-            value,
-            lease,
-            ..Put::default()
-        }));
+        self.puts.push(TxnOp::Put(Put { key: key.clone(), value, lease, ..Put::default() }));
         self.size.items += 1;
         self.size.record_bytes += self.record_bytes();
         key
@@ -230,13 +206,8 @@ impl<'a> Generator<'a> {
 
 /// Returns a transaction without comparisons.
 pub fn txn(operations: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
-    let wrap = |request| pb::RequestOp {
-        request: Some(request),
-    };
-    pb::TxnRequest {
-        success: operations.into_iter().map(wrap).collect(),
-        ..Default::default()
-    }
+    let wrap = |request| pb::RequestOp { request: Some(request) };
+    pb::TxnRequest { success: operations.into_iter().map(wrap).collect(), ..Default::default() }
 }
 
 /// Returns bytes that do not compress.

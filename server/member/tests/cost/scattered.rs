@@ -47,8 +47,5 @@ async fn peak_bytes(reads: usize) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn reads_between_scattered_writes_keep_no_copies_of_the_index() {
     let (without, with) = (peak_bytes(0).await, peak_bytes(10).await);
-    assert!(
-        with < without * 3 / 2,
-        "{with} bytes with reads, and {without} without"
-    );
+    assert!(with < without * 3 / 2, "{with} bytes with reads, and {without} without");
 }

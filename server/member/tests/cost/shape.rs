@@ -30,9 +30,8 @@ pub enum Dimension {
 use Dimension::*;
 
 impl Dimension {
-    pub const ALL: [Self; 11] = [
-        KeyBytes, ValueBytes, Width, Depth, RangeKeys, Limit, Roles, Intervals, Listeners, Watchers, Leases,
-    ];
+    pub const ALL: [Self; 11] =
+        [KeyBytes, ValueBytes, Width, Depth, RangeKeys, Limit, Roles, Intervals, Listeners, Watchers, Leases];
 
     fn small(self) -> usize {
         match self {
@@ -56,13 +55,7 @@ impl Shape {
     }
 
     pub fn without(&self, dimension: Dimension) -> Self {
-        Self(
-            self.0
-                .iter()
-                .copied()
-                .filter(|other| *other != dimension)
-                .collect(),
-        )
+        Self(self.0.iter().copied().filter(|other| *other != dimension).collect())
     }
 
     /// Returns the smallest shape, and those with one large dimension.
@@ -121,14 +114,8 @@ impl Operation {
             0 => Self::Get,
             1..4 => Self::Range(selections[random.place(selections.len())]),
             4 => Self::Create,
-            5..7 => Self::Put {
-                prev_kv,
-                ignore_lease: option,
-            },
-            7..9 => Self::Delete {
-                prev_kv,
-                as_range: option,
-            },
+            5..7 => Self::Put { prev_kv, ignore_lease: option },
+            7..9 => Self::Delete { prev_kv, as_range: option },
             _ => Self::GuardedPut,
         }
     }
@@ -152,11 +139,7 @@ pub enum Workload {
 
 impl Workload {
     pub fn random_txn(random: &mut Random) -> Self {
-        Self::Txn(
-            (0..2 + random.below(4))
-                .map(|_| Operation::random(random))
-                .collect(),
-        )
+        Self::Txn((0..2 + random.below(4)).map(|_| Operation::random(random)).collect())
     }
 
     pub fn random_single(random: &mut Random) -> Self {

@@ -52,8 +52,7 @@ impl Trials {
         let changes_auth = matches!(workload, Workload::RoleAdd | Workload::RoleDelete);
         let user = self.user(shape).await;
         self.set_leases(shape.size(Leases)).await;
-        self.set_watchers(if changes_auth { &user } else { ROOT }, shape.size(Watchers))
-            .await;
+        self.set_watchers(if changes_auth { &user } else { ROOT }, shape.size(Watchers)).await;
         let (member, prefix) = (&self.member, format!("/own/{:05}/", self.count));
         let (setup, call, mut size) =
             Generator::new(shape, &prefix, self.count, member.revision()).generate(workload);
@@ -62,10 +61,7 @@ impl Trials {
         member.settle().await;
 
         let (logged_bytes, meter) = (member.logged_bytes(), Meter::start());
-        size.response_bytes = member
-            .call(if changes_auth { ROOT } else { &user }, &call)
-            .await
-            .unwrap();
+        size.response_bytes = member.call(if changes_auth { ROOT } else { &user }, &call).await.unwrap();
         member.settle().await;
         let cost = meter.stop(member.logged_bytes() - logged_bytes);
 
@@ -86,63 +82,38 @@ impl Trials {
         let (roles, intervals) = (shape.size(Roles), shape.size(Intervals));
         let user = format!("{roles}x{intervals}");
         if self.users.insert(user.clone()) {
-            let mut changes = vec![AuthChange::UserAdd {
-                user: user.clone(),
-                hash: None,
-            }];
+            let mut changes = vec![AuthChange::UserAdd { user: user.clone(), hash: None }];
             let mut names = Vec::from_iter((0..roles).map(|number| format!("tenant-{user}-{number}")));
             for name in &names {
-                changes.extend(role(
-                    name,
-                    (0..intervals).map(|number| format!("/{name}/{number}/")),
-                ));
+                changes.extend(role(name, (0..intervals).map(|number| format!("/{name}/{number}/"))));
             }
             names.push(OWN_ROLE.to_owned());
-            changes.extend(names.into_iter().map(|role| AuthChange::UserGrantRole {
-                user: user.clone(),
-                role,
-            }));
+            changes
+                .extend(names.into_iter().map(|role| AuthChange::UserGrantRole { user: user.clone(), role }));
             self.member.change_auth(changes).await;
             self.active_users.clear();
         }
         if self.active_users.insert(user.clone()) {
-            let delete = pb::DeleteRangeRequest {
-                key: "/own/absent".into(),
-                prev_kv: true,
-                ..Default::default()
-            };
+            let delete =
+                pb::DeleteRangeRequest { key: "/own/absent".into(), prev_kv: true, ..Default::default() };
             let deletes = txn(vec![Request::RequestDeleteRange(delete); 4 * (intervals + 1)]);
-            self.member
-                .call(&user, &Call::of("KV/Txn", &deletes))
-                .await
-                .unwrap();
+            self.member.call(&user, &Call::of("KV/Txn", &deletes)).await.unwrap();
         }
         user
     }
 
     /// Grants or revokes leases with negative ids, until there are `count` of them.
     async fn set_leases(&mut self, count: usize) {
-        let (old, id) = (std::mem::replace(&mut self.leases, count), |number| {
-            -1 - number as i64
-        });
-        let grants = (old..count).map(|number| Command::LeaseGrant {
-            id: id(number),
-            ttl: 1_000_000,
-        });
-        let revocations = (count..old).map(|number| Command::LeaseRevoke {
-            id: id(number),
-            expiry_term: None,
-        });
+        let (old, id) = (std::mem::replace(&mut self.leases, count), |number| -1 - number as i64);
+        let grants = (old..count).map(|number| Command::LeaseGrant { id: id(number), ttl: 1_000_000 });
+        let revocations =
+            (count..old).map(|number| Command::LeaseRevoke { id: id(number), expiry_term: None });
         self.member.apply(grants.chain(revocations)).await;
     }
 
     async fn set_watchers(&mut self, user: &str, count: usize) {
         let wanted = (user.to_owned(), count);
-        if self
-            .watchers
-            .as_ref()
-            .is_none_or(|(present, _)| *present != wanted)
-        {
+        if self.watchers.as_ref().is_none_or(|(present, _)| *present != wanted) {
             let prefixes = (0..count).map(|number| format!("/own/quiet/{number}/"));
             self.watchers = Some((wanted, self.member.watch(user, prefixes).await));
         }
@@ -151,20 +122,13 @@ impl Trials {
 
 /// Returns the changes that add a role which may read and write `prefixes`.
 fn role(name: &str, prefixes: impl IntoIterator<Item = String>) -> Vec<AuthChange> {
-    let grants = prefixes
-        .into_iter()
-        .map(|prefix| AuthChange::RoleGrantPermission {
-            role: name.to_owned(),
-            permission: Permission {
-                access: Access::ReadWrite,
-                range_end: format!("{prefix}~").into(),
-                key: prefix.into(),
-            },
-        });
-    [AuthChange::RoleAdd {
+    let grants = prefixes.into_iter().map(|prefix| AuthChange::RoleGrantPermission {
         role: name.to_owned(),
-    }]
-    .into_iter()
-    .chain(grants)
-    .collect()
+        permission: Permission {
+            access: Access::ReadWrite,
+            range_end: format!("{prefix}~").into(),
+            key: prefix.into(),
+        },
+    });
+    [AuthChange::RoleAdd { role: name.to_owned() }].into_iter().chain(grants).collect()
 }

@@ -28,9 +28,7 @@ impl Console {
             [] => return None,
             ["stop", name] => find(cluster, name).and_then(|index| self.stop(cluster, index)),
             ["start", name] => find(cluster, name).and_then(|index| self.start(cluster, index)),
-            _ => Err(format!(
-                "Unknown command. {HINT} Run all other commands in another terminal."
-            )),
+            _ => Err(format!("Unknown command. {HINT} Run all other commands in another terminal.")),
         };
         Some(reply.unwrap_or_else(|refusal| refusal))
     }
@@ -88,10 +86,6 @@ impl Console {
 fn find(cluster: &Cluster, name: &str) -> Result<usize, String> {
     let names: Vec<_> = (0..cluster.endpoints().len()).map(member_name).collect();
     names.iter().position(|known| known == name).ok_or_else(|| {
-        format!(
-            "There is no member called {}. Choose one of: {}.",
-            printable(name),
-            names.join(", ")
-        )
+        format!("There is no member called {}. Choose one of: {}.", printable(name), names.join(", "))
     })
 }

@@ -82,14 +82,7 @@ fn serve(
     has_witness: bool,
     replicas: usize,
 ) -> Result<(), Box<dyn Error>> {
-    logging::start(
-        &LogSettings {
-            level,
-            format: LogFormat::Console,
-            ..LogSettings::default()
-        },
-        None,
-    )?;
+    logging::start(&LogSettings { level, format: LogFormat::Console, ..LogSettings::default() }, None)?;
     descriptors::start(0);
     Runtime::new()?.block_on(async {
         // Before the directory exists, so that no signal can leave it behind. A closed terminal sends SIGHUP.
@@ -138,11 +131,8 @@ fn banner(cluster: &Cluster, has_witness: bool, replicas: usize) -> String {
     let mut text = String::from("Kelson is ready. Ctrl-C stops it and deletes its data.\n\n");
     if !cluster.listens_on().is_loopback() {
         let address = cluster.listens_on();
-        writeln!(
-            text,
-            "It listens on {address}: any host that can connect can read and change its keys.\n"
-        )
-        .expect("a String takes everything");
+        writeln!(text, "It listens on {address}: any host that can connect can read and change its keys.\n")
+            .expect("a String takes everything");
     }
     for (index, endpoint) in endpoints.iter().enumerate() {
         let role = match index {

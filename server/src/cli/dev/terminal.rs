@@ -40,10 +40,7 @@ pub(super) fn lines() -> io::Result<mpsc::Receiver<String>> {
     Ok(receiver)
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this thread runs no runtime, and no request waits for it"
-)]
+#[expect(clippy::disallowed_methods, reason = "this thread runs no runtime, and no request waits for it")]
 fn forward_lines(sender: &mpsc::Sender<String>) {
     block_sigttin();
     while !sender.is_closed() {

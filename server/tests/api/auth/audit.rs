@@ -17,20 +17,9 @@ async fn each_request_has_one_line_that_its_key_cannot_forge() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let (_cluster, root, user) = start(1, &[&format!("--audit-log={}", file.path().display())]).await;
     let forging = b"a\"}\n{\"user\":\"root\"}\xff\xe2\x80\xa8";
-    user.send(
-        "KV/Put",
-        pb::PutRequest {
-            key: forging[..].into(),
-            ..put("", "the-value")
-        },
-    )
-    .await
-    .unwrap();
+    user.send("KV/Put", pb::PutRequest { key: forging[..].into(), ..put("", "the-value") }).await.unwrap();
     user.put("x").await.unwrap_err();
-    Session::anonymous(root.client.clone())
-        .put("a")
-        .await
-        .unwrap_err();
+    Session::anonymous(root.client.clone()).put("a").await.unwrap_err();
     user.watch().create(on_range("a", "z")).await;
     user.try_login("root", "wrong").await.map(drop).unwrap_err();
     root.grant_role("user", "root").await.unwrap();
@@ -40,15 +29,9 @@ async fn each_request_has_one_line_that_its_key_cannot_forge() {
     });
     let text = text.await;
     assert!(text.is_ascii() && !text.contains("the-value"), "{text}");
-    let lines: Vec<Value> = text
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
+    let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let summary = |line: &Value| {
-        assert!(
-            line["remote"].as_str().unwrap().starts_with("127.0.0.1:"),
-            "{line}"
-        );
+        assert!(line["remote"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
         let method = line["rpc"].as_str().unwrap().rsplit('/').next();
         json!([line["user"], method, line["decision"], line["targets"]])
     };
@@ -56,12 +39,7 @@ async fn each_request_has_one_line_that_its_key_cannot_forge() {
     assert_eq!(
         lines[lines.len() - 6..].iter().map(summary).collect::<Vec<_>>(),
         [
-            json!([
-                "user",
-                "Put",
-                "allowed",
-                put_of(&forging.escape_ascii().to_string())
-            ]),
+            json!(["user", "Put", "allowed", put_of(&forging.escape_ascii().to_string())]),
             json!(["user", "Put", "denied", put_of("x")]),
             json!([null, "Put", "denied", put_of("a")]),
             json!(["user", "Watch", "denied", [{ "op": "watch", "key": "a", "range_end": "z" }]]),

@@ -43,11 +43,7 @@ pub async fn start(size: usize, flags: &[&str]) -> (Cluster, Session, Session) {
     for name in ["root", "user"] {
         anonymous.add_user_with_role(name).await;
     }
-    for (access, key, end) in [
-        (Type::Readwrite, "a", "c"),
-        (Type::Read, "r", ""),
-        (Type::Write, "w", ""),
-    ] {
+    for (access, key, end) in [(Type::Readwrite, "a", "c"), (Type::Read, "r", ""), (Type::Write, "w", "")] {
         anonymous.grant("user", access, key, end).await.expect("grant");
     }
     anonymous.auth("AuthEnable", ()).await.expect("enable");
@@ -82,15 +78,10 @@ impl Session {
         request: impl Message + 'static,
     ) -> Result<tonic::Streaming<R>, Status> {
         let mut grpc = tonic::client::Grpc::new(self.client.channel());
-        grpc.ready()
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
+        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let request = with_metadata(request, self.metadata());
         let codec = tonic_prost::ProstCodec::default();
-        Ok(grpc
-            .server_streaming(request, path.parse().expect("a path"), codec)
-            .await?
-            .into_inner())
+        Ok(grpc.server_streaming(request, path.parse().expect("a path"), codec).await?.into_inner())
     }
 
     /// Returns the first response of the RPC at `/etcdserverpb.{method}`, or at `method` if that is a whole
@@ -100,11 +91,7 @@ impl Session {
         method: &str,
         request: impl Message + 'static,
     ) -> Result<R, Status> {
-        let package = if method.starts_with('/') {
-            ""
-        } else {
-            "/etcdserverpb."
-        };
+        let package = if method.starts_with('/') { "" } else { "/etcdserverpb." };
         let mut responses = self.open(&format!("{package}{method}"), request).await?;
         Ok(responses.message().await?.expect("a response"))
     }
@@ -139,31 +126,18 @@ impl Session {
 
     pub async fn add_user(&self, name: &str) -> Result<(), Status> {
         let (name, password) = (name.into(), password_of(name));
-        self.auth(
-            "UserAdd",
-            pb::AuthUserAddRequest {
-                name,
-                password,
-                ..Default::default()
-            },
-        )
-        .await
+        self.auth("UserAdd", pb::AuthUserAddRequest { name, password, ..Default::default() }).await
     }
 
     pub async fn change_password(&self, name: &str, password: &str) -> Result<(), Status> {
         let (name, password) = (name.into(), password.into());
-        let request = pb::AuthUserChangePasswordRequest {
-            name,
-            password,
-            ..Default::default()
-        };
+        let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
         self.auth("UserChangePassword", request).await
     }
 
     pub async fn grant_role(&self, user: &str, role: &str) -> Result<(), Status> {
         let (user, role) = (user.into(), role.into());
-        self.auth("UserGrantRole", pb::AuthUserGrantRoleRequest { user, role })
-            .await
+        self.auth("UserGrantRole", pb::AuthUserGrantRoleRequest { user, role }).await
     }
 
     pub async fn add_user_with_role(&self, name: &str) {
@@ -173,43 +147,19 @@ impl Session {
     }
 
     pub async fn grant(&self, role: &str, access: Type, key: &str, end: &str) -> Result<(), Status> {
-        let perm = Some(authpb::Permission {
-            perm_type: access.into(),
-            key: bytes(key),
-            range_end: bytes(end),
-        });
-        self.auth(
-            "RoleGrantPermission",
-            pb::AuthRoleGrantPermissionRequest {
-                name: role.into(),
-                perm,
-            },
-        )
-        .await
+        let perm =
+            Some(authpb::Permission { perm_type: access.into(), key: bytes(key), range_end: bytes(end) });
+        self.auth("RoleGrantPermission", pb::AuthRoleGrantPermissionRequest { name: role.into(), perm }).await
     }
 
     pub async fn revoke(&self, role: &str, key: &str, end: &str) -> Result<(), Status> {
         let (role, key, range_end) = (role.into(), bytes(key), bytes(end));
-        self.auth(
-            "RoleRevokePermission",
-            pb::AuthRoleRevokePermissionRequest { role, key, range_end },
-        )
-        .await
+        self.auth("RoleRevokePermission", pb::AuthRoleRevokePermissionRequest { role, key, range_end }).await
     }
 
     /// Grants lease `id` and attaches `key` to it.
     pub async fn lease_with(&self, id: i64, key: &str) {
-        self.send("Lease/LeaseGrant", pb::LeaseGrantRequest { id, ttl: 600 })
-            .await
-            .expect("lease");
-        self.send(
-            "KV/Put",
-            pb::PutRequest {
-                lease: id,
-                ..put(key, "v")
-            },
-        )
-        .await
-        .expect("put");
+        self.send("Lease/LeaseGrant", pb::LeaseGrantRequest { id, ttl: 600 }).await.expect("lease");
+        self.send("KV/Put", pb::PutRequest { lease: id, ..put(key, "v") }).await.expect("put");
     }
 }

@@ -75,9 +75,7 @@ async fn call(session: &Session, path: &str, message: &[u8]) -> Result<(), tonic
     grpc.ready().await.expect("connected");
     let token = session.token.as_deref().map(|token| ("token", token));
     let request = with_metadata(message.to_vec(), token);
-    let responses = grpc
-        .server_streaming(request, path.parse().expect("a path"), Encoded)
-        .await?;
+    let responses = grpc.server_streaming(request, path.parse().expect("a path"), Encoded).await?;
     in_time(path, responses.into_inner().message()).await.map(drop)
 }
 
@@ -118,9 +116,8 @@ impl Log {
 /// Returns the path of every RPC in the `.proto` files of the client API.
 fn declared_rpcs() -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
-    for file in prost_types::FileDescriptorSet::decode(kelson_proto::DESCRIPTORS)
-        .expect("valid descriptors")
-        .file
+    for file in
+        prost_types::FileDescriptorSet::decode(kelson_proto::DESCRIPTORS).expect("valid descriptors").file
     {
         for service in &file.service {
             let path = |method: &prost_types::MethodDescriptorProto| {
@@ -150,10 +147,7 @@ fn requests(own_id: u64, learner: u64, leader: &election::LeaderKey) -> Vec<(&'s
     let create = pb::watch_request::RequestUnion::CreateRequest(on_key("x"));
     // Field 7 of a reflection request, empty.
     let list_services = vec![7 << 3 | 2, 0];
-    let perm = Some(authpb::Permission {
-        key: "k".into(),
-        ..Default::default()
-    });
+    let perm = Some(authpb::Permission { key: "k".into(), ..Default::default() });
     requests! {
         "/etcdserverpb.KV/Put", Permission, named("y");
         "/etcdserverpb.KV/Range", Permission, named("y");
@@ -225,16 +219,8 @@ fn requests(own_id: u64, learner: u64, leader: &election::LeaderKey) -> Vec<(&'s
 }
 
 async fn add_learner(root: &Session, url: &str) -> u64 {
-    let request = pb::MemberAddRequest {
-        peer_ur_ls: vec![url.to_owned()],
-        is_learner: true,
-    };
-    added_id(
-        &root
-            .call("Cluster/MemberAdd", request)
-            .await
-            .expect("the addition"),
-    )
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner: true };
+    added_id(&root.call("Cluster/MemberAdd", request).await.expect("the addition"))
 }
 
 #[tokio::test]
@@ -252,22 +238,16 @@ async fn every_rpc_is_logged_with_the_decision_that_its_caller_got() {
     let tested: BTreeSet<_> = requests.iter().map(|(path, ..)| (*path).to_owned()).collect();
     let declared = declared_rpcs();
     assert!(declared.len() > 50, "{declared:?}");
-    assert_eq!(
-        declared.difference(&tested).next(),
-        None,
-        "an RPC lacks a request"
-    );
+    assert_eq!(declared.difference(&tested).next(), None, "an RPC lacks a request");
 
     let anonymous = Session::anonymous(root.client.clone());
     for (path, needs, request) in requests {
         // A member's removal ends all tokens.
         let (user, root) = (anonymous.login("user").await, anonymous.login("root").await);
         log.skip(&root).await;
-        for (session, name, has) in [
-            (&anonymous, None, Nothing),
-            (&user, Some("user"), User),
-            (&root, Some("root"), Permission),
-        ] {
+        for (session, name, has) in
+            [(&anonymous, None, Nothing), (&user, Some("user"), User), (&root, Some("root"), Permission)]
+        {
             let outcome = call(session, path, &request).await;
             let expected = match outcome {
                 _ if has < needs => "denied",
@@ -281,11 +261,7 @@ async fn every_rpc_is_logged_with_the_decision_that_its_caller_got() {
                 }
             };
             let line = log.next().await;
-            assert_eq!(
-                [&line["rpc"], &line["decision"]],
-                [path, expected],
-                "as {name:?}: {line}"
-            );
+            assert_eq!([&line["rpc"], &line["decision"]], [path, expected], "as {name:?}: {line}");
             assert!(needs == Nothing || line["user"] == json!(name), "{line}");
             // A watch stream outlives a denial.
             if !path.ends_with("Watch/Watch") {

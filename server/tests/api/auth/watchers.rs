@@ -15,14 +15,8 @@ use crate::api::harness::Cluster;
 
 async fn assert_cancelled(watch: &mut Watching, id: i64) {
     let response = watch.next().await;
-    assert_eq!(
-        (response.watch_id, response.canceled, response.events.len()),
-        (id, true, 0)
-    );
-    assert!(
-        response.cancel_reason.ends_with("permission denied"),
-        "{response:?}"
-    );
+    assert_eq!((response.watch_id, response.canceled, response.events.len()), (id, true, 0));
+    assert!(response.cancel_reason.ends_with("permission denied"), "{response:?}");
 }
 
 #[tokio::test]
@@ -78,10 +72,7 @@ async fn enabling_auth_makes_etcds_client_open_a_new_stream() {
     assert_eq!(status.code(), tonic::Code::Unavailable);
     // Without a password, the client is refused for good.
     let response = open().create(on_key("k")).await;
-    assert!(
-        response.cancel_reason.ends_with("user name is empty"),
-        "{response:?}"
-    );
+    assert!(response.cancel_reason.ends_with("user name is empty"), "{response:?}");
 }
 
 #[tokio::test]
@@ -90,11 +81,7 @@ async fn the_proxys_stream_ends_when_a_password_change_has_ended_its_token() {
         return;
     }
     let (cluster, root, user) = start(1, &[]).await;
-    let as_proxy = WatchCreateRequest {
-        prev_kv: true,
-        progress_notify: true,
-        ..on_key("r")
-    };
+    let as_proxy = WatchCreateRequest { prev_kv: true, progress_notify: true, ..on_key("r") };
     let mut proxy = user.on(Client::with_user_agent(cluster.endpoint(0), GO)).watch();
     proxy.created(as_proxy.clone()).await;
     root.change_password("user", "new").await.unwrap();
@@ -133,11 +120,7 @@ async fn only_a_watcher_of_the_proxy_is_denied_with_a_compact_revision() {
         return;
     }
     let (cluster, root, user) = start(1, &[]).await;
-    let as_proxy = WatchCreateRequest {
-        prev_kv: true,
-        progress_notify: true,
-        ..on_key("r")
-    };
+    let as_proxy = WatchCreateRequest { prev_kv: true, progress_notify: true, ..on_key("r") };
     let mut direct = user.watch();
     let mut go = user.on(Client::with_user_agent(cluster.endpoint(0), GO)).watch();
     direct.created(as_proxy.clone()).await;
@@ -147,10 +130,7 @@ async fn only_a_watcher_of_the_proxy_is_denied_with_a_compact_revision() {
     root.revoke("user", "r", "").await.unwrap();
     let cancelled = async |watch: &mut Watching| {
         let response = watch.next().await;
-        assert!(
-            response.canceled && response.cancel_reason.ends_with("permission denied"),
-            "{response:?}"
-        );
+        assert!(response.canceled && response.cancel_reason.ends_with("permission denied"), "{response:?}");
         (response.watch_id, response.compact_revision)
     };
     assert_eq!(cancelled(&mut direct).await, (0, 0));
@@ -158,16 +138,9 @@ async fn only_a_watcher_of_the_proxy_is_denied_with_a_compact_revision() {
     assert_eq!(cancelled(&mut go).await, (created.watch_id, next_revision));
 
     assert!(direct.create(as_proxy.clone()).await.canceled);
-    let named = WatchCreateRequest {
-        watch_id: 42,
-        ..as_proxy.clone()
-    };
+    let named = WatchCreateRequest { watch_id: 42, ..as_proxy.clone() };
     let refusal = go.create(named).await;
-    assert_eq!(
-        (refusal.canceled, refusal.watch_id),
-        (true, -1),
-        "the proxy names no id"
-    );
+    assert_eq!((refusal.canceled, refusal.watch_id), (true, -1), "the proxy names no id");
     let id = go.created(as_proxy).await;
     assert_eq!(cancelled(&mut go).await, (id, next_revision));
 }
@@ -178,18 +151,12 @@ async fn locks_and_observers_act_as_their_caller() {
         return;
     }
     let (_cluster, root, user) = start(1, &[]).await;
-    let lock = async |session: &Session| {
-        session
-            .call::<LockResponse>("/v3lockpb.Lock/Lock", "b".to_owned())
-            .await
-    };
+    let lock =
+        async |session: &Session| session.call::<LockResponse>("/v3lockpb.Lock/Lock", "b".to_owned()).await;
     let waiters = async |count| {
         let listed =
             || root.call::<kelson_proto::etcdserverpb::RangeResponse>("KV/Range", between("b/", "b0"));
-        soon("the queue", || async {
-            (listed().await.unwrap().count == count).then_some(())
-        })
-        .await;
+        soon("the queue", || async { (listed().await.unwrap().count == count).then_some(()) }).await;
     };
     lock(&root).await.unwrap();
     // A waiter that goes away deletes its key with its own permissions.
@@ -219,18 +186,12 @@ async fn a_new_password_ends_the_streams_and_the_waits_of_the_old_one() {
         return;
     }
     let (cluster, root, user) = start(3, &[]).await;
-    let lock = async |session: &Session| {
-        session
-            .call::<LockResponse>("/v3lockpb.Lock/Lock", "b".to_owned())
-            .await
-    };
+    let lock =
+        async |session: &Session| session.call::<LockResponse>("/v3lockpb.Lock/Lock", "b".to_owned()).await;
     let waiters = async |count| {
         let listed =
             || root.call::<kelson_proto::etcdserverpb::RangeResponse>("KV/Range", between("b/", "b0"));
-        soon("the queue", || async {
-            (listed().await.unwrap().count == count).then_some(())
-        })
-        .await;
+        soon("the queue", || async { (listed().await.unwrap().count == count).then_some(()) }).await;
     };
     lock(&root).await.unwrap();
     let (mut old, mut unrelated) = (user.on(cluster.client(1)).watch(), root.watch());
@@ -288,11 +249,7 @@ async fn a_snapshot_that_is_requested_after_a_new_password_is_refused() {
     let snapshot = async {
         let path = "/etcdserverpb.Maintenance/Snapshot".parse().unwrap();
         let codec = tonic_prost::ProstCodec::<(), ()>::default();
-        grpc.streaming(request, path, codec)
-            .await?
-            .into_inner()
-            .message()
-            .await
+        grpc.streaming(request, path, codec).await?.into_inner().message().await
     };
     let change = async {
         // Meanwhile, the member admits the call by its headers.

@@ -49,21 +49,13 @@ impl Call {
             Call::TimeToLive(id) => absent(client.time_to_live(id).await?.ttl, -1),
             Call::KeepAlive(id) => keep_alive(client, id).await,
             Call::HashKv(revision) => client.hash_kv(revision).await.map(drop),
-            Call::MoveLeader(target_id) => client
-                .maintenance()
-                .move_leader(pb::MoveLeaderRequest { target_id })
-                .await
-                .map(drop),
+            Call::MoveLeader(target_id) => {
+                client.maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await.map(drop)
+            }
             Call::Alarm(request) => client.maintenance().alarm(request).await.map(drop),
             Call::Authenticate => {
-                let request = pb::AuthenticateRequest {
-                    name: "root".into(),
-                    password: "x".into(),
-                };
-                pb::auth_client::AuthClient::new(client.channel())
-                    .authenticate(request)
-                    .await
-                    .map(drop)
+                let request = pb::AuthenticateRequest { name: "root".into(), password: "x".into() };
+                pb::auth_client::AuthClient::new(client.channel()).authenticate(request).await.map(drop)
             }
             Call::Raw(path, message) => send_raw(client, path, message).await,
         }
@@ -77,11 +69,7 @@ impl Call {
 
 /// A lease that is not there is no error, but a life that says so.
 fn absent(ttl: i64, expected: i64) -> Result<(), Status> {
-    if ttl == expected {
-        Ok(())
-    } else {
-        Err(Status::unknown(format!("a life of {ttl}, not {expected}")))
-    }
+    if ttl == expected { Ok(()) } else { Err(Status::unknown(format!("a life of {ttl}, not {expected}"))) }
 }
 
 async fn stream(client: &Client, request: pb::RangeRequest) -> Result<(), Status> {
@@ -141,13 +129,9 @@ fn field(number: u32, content: Vec<u8>) -> Vec<u8> {
 /// Sends `message` as it is to the unary call at `path`.
 pub async fn send_raw(client: &Client, path: &'static str, message: Vec<u8>) -> Result<(), Status> {
     let mut grpc = tonic::client::Grpc::new(client.channel());
-    grpc.ready()
-        .await
-        .map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
+    grpc.ready().await.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
     let path = http::uri::PathAndQuery::from_static(path);
-    grpc.unary(Request::new(Bytes::from(message)), path, RawCodec)
-        .await
-        .map(drop)
+    grpc.unary(Request::new(Bytes::from(message)), path, RawCodec).await.map(drop)
 }
 
 /// Messages as bytes, so that a test can send what no generated type would encode.

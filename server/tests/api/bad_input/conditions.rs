@@ -35,10 +35,7 @@ async fn what_does_not_fit_the_quota_is_stored_nowhere() {
                 Ok(_) => stored += 1,
                 Err(status) => break status,
             }
-            assert!(
-                stored * large.len() < 4 * QUOTA,
-                "{door:?}: the quota does not hold"
-            );
+            assert!(stored * large.len() < 4 * QUOTA, "{door:?}: the quota does not hold");
         };
         let answer = (refused.code(), refused.message());
         assert_eq!(answer, (Code::ResourceExhausted, NO_SPACE), "{door:?}");
@@ -56,10 +53,7 @@ async fn what_does_not_fit_the_quota_is_stored_nowhere() {
 }
 
 /// A unary call that says that it needs a leader.
-type NeedsLeader = (
-    &'static str,
-    fn(Client) -> futures::future::BoxFuture<'static, Option<Status>>,
-);
+type NeedsLeader = (&'static str, fn(Client) -> futures::future::BoxFuture<'static, Option<Status>>);
 
 fn marked<T>(message: T) -> Request<T> {
     with_metadata(message, Some(("hasleader", "true")))
@@ -67,37 +61,20 @@ fn marked<T>(message: T) -> Request<T> {
 
 macro_rules! needs_leader {
     ($name:literal, $service:ident.$method:ident, $request:expr) => {
-        ($name, |client| {
-            Box::pin(async move { client.$service().$method(marked($request)).await.err() })
-        })
+        ($name, |client| Box::pin(async move { client.$service().$method(marked($request)).await.err() }))
     };
 }
 
 const NEED_LEADER: [NeedsLeader; 11] = [
     needs_leader!("Range", kv.range, single("k")),
-    needs_leader!(
-        "serializable Range",
-        kv.range,
-        pb::RangeRequest {
-            serializable: true,
-            ..single("k")
-        }
-    ),
+    needs_leader!("serializable Range", kv.range, pb::RangeRequest { serializable: true, ..single("k") }),
     needs_leader!("Put", kv.put, put("k", "v")),
     needs_leader!("DeleteRange", kv.delete_range, delete("k")),
     needs_leader!("Txn", kv.txn, txn(vec![], vec![], vec![])),
     needs_leader!("Compact", kv.compact, pb::CompactionRequest::default()),
-    needs_leader!(
-        "LeaseGrant",
-        lease.lease_grant,
-        pb::LeaseGrantRequest { ttl: 60, id: 0 }
-    ),
+    needs_leader!("LeaseGrant", lease.lease_grant, pb::LeaseGrantRequest { ttl: 60, id: 0 }),
     needs_leader!("LeaseLeases", lease.lease_leases, pb::LeaseLeasesRequest {}),
-    needs_leader!(
-        "MemberList",
-        cluster.member_list,
-        pb::MemberListRequest::default()
-    ),
+    needs_leader!("MemberList", cluster.member_list, pb::MemberListRequest::default()),
     needs_leader!("Status", maintenance.status, pb::StatusRequest {}),
     needs_leader!("HashKV", maintenance.hash_kv, pb::HashKvRequest::default()),
 ];

@@ -46,21 +46,13 @@ fn garbage() -> Vec<(&'static str, Vec<u8>)> {
     let post =
         format!("POST {RANGE} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     vec![
-        (
-            "a TLS hello",
-            b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),
-        ),
+        ("a TLS hello", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec()),
         ("zeros", vec![0; 64]),
         ("words", b"NONSENSE\r\n\r\n".to_vec()),
         ("HTTP/1.1 to a gRPC path", post.into_bytes()),
         ("a header of 1 MiB", header(1 << 20).into_bytes()),
-        (
-            "a frame that is longer than allowed",
-            [opening(), vec![0xff; 64]].concat(),
-        ),
-        ("data for a stream that is not open", {
-            [opening(), frame(h2::DATA, 0, 1, b"x")].concat()
-        }),
+        ("a frame that is longer than allowed", [opening(), vec![0xff; 64]].concat()),
+        ("data for a stream that is not open", { [opening(), frame(h2::DATA, 0, 1, b"x")].concat() }),
         ("a window that overflows", {
             let window = frame(h2::WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]);
             [opening(), window.clone(), window].concat()
@@ -118,11 +110,7 @@ fn floods() -> Vec<(&'static str, Vec<u8>)> {
         ("calls that are reset at once", {
             let cancel = 8_u32.to_be_bytes();
             let pairs = streams.flat_map(|stream| {
-                [
-                    begin(stream, h2::END_HEADERS),
-                    frame(h2::RST_STREAM, 0, stream, &cancel),
-                ]
-                .concat()
+                [begin(stream, h2::END_HEADERS), frame(h2::RST_STREAM, 0, stream, &cancel)].concat()
             });
             after_opening(pairs.collect())
         }),
@@ -135,10 +123,7 @@ fn floods() -> Vec<(&'static str, Vec<u8>)> {
             let first = frame(h2::HEADERS, 0, 1, &call);
             after_opening([first, repeat(frame(h2::CONTINUATION, 0, 1, &[]))].concat())
         }),
-        (
-            "pings whose answers nobody reads",
-            after_opening(repeat(frame(h2::PING, 0, 0, &[7; 8]))),
-        ),
+        ("pings whose answers nobody reads", after_opening(repeat(frame(h2::PING, 0, 0, &[7; 8])))),
         ("settings", after_opening(repeat(frame(h2::SETTINGS, 0, 0, &[])))),
         ("a message in empty pieces", {
             let first = begin(1, h2::END_HEADERS);
@@ -158,14 +143,11 @@ fn floods() -> Vec<(&'static str, Vec<u8>)> {
 /// A header block in frames of the largest size.
 fn in_pieces(block: &[u8]) -> Vec<u8> {
     let count = block.len().div_ceil(h2::PAYLOAD_BYTES_MAX);
-    let pieces = block
-        .chunks(h2::PAYLOAD_BYTES_MAX)
-        .enumerate()
-        .flat_map(|(index, piece)| {
-            let kind = if index == 0 { h2::HEADERS } else { h2::CONTINUATION };
-            let flags = if index + 1 == count { h2::END_HEADERS } else { 0 };
-            frame(kind, flags, 1, piece)
-        });
+    let pieces = block.chunks(h2::PAYLOAD_BYTES_MAX).enumerate().flat_map(|(index, piece)| {
+        let kind = if index == 0 { h2::HEADERS } else { h2::CONTINUATION };
+        let flags = if index + 1 == count { h2::END_HEADERS } else { 0 };
+        frame(kind, flags, 1, piece)
+    });
     pieces.collect()
 }
 
@@ -184,9 +166,7 @@ async fn floods_cost_their_connection_and_little_else() {
         let endpoint = cluster.endpoint(0);
         let others = async {
             for _ in 0..20 {
-                in_time("another client's read", client.get("k"))
-                    .await
-                    .expect("the key exists");
+                in_time("another client's read", client.get("k")).await.expect("the key exists");
             }
         };
         let (ending, ()) = tokio::join!(throw(endpoint, &bytes), others);
@@ -208,9 +188,7 @@ async fn clients_that_never_finish_their_hello_are_no_burden() {
     let footprint = Footprint::of(&cluster);
     let mut waiting = Vec::new();
     for _ in 0..CLIENTS {
-        let mut stream = TcpStream::connect(cluster.endpoint(0))
-            .await
-            .expect("the port is open");
+        let mut stream = TcpStream::connect(cluster.endpoint(0)).await.expect("the port is open");
         let half = &h2::PREFACE[..h2::PREFACE.len() / 2];
         stream.write_all(half).await.expect("the connection is open");
         waiting.push(stream);

@@ -49,26 +49,14 @@ async fn refuses_invalid_changes(cluster: &Cluster, member: usize) {
         assert_refused(client.add_voter(urls).await, Code::InvalidArgument, bad_urls);
         assert_refused(client.add_learner(urls).await, Code::InvalidArgument, bad_urls);
         if Difference::MalformedUrlInMemberUpdate.applies() {
-            assert_refused(
-                client.update_member(first, urls).await,
-                Code::InvalidArgument,
-                bad_urls,
-            );
+            assert_refused(client.update_member(first, urls).await, Code::InvalidArgument, bad_urls);
         }
     }
 
     let exists = "etcdserver: Peer URLs already exists";
     for urls in [&[used_url][..], &[&free_url, used_url]] {
-        assert_refused(
-            ready(&client).await.add_voter(urls).await,
-            Code::FailedPrecondition,
-            exists,
-        );
-        assert_refused(
-            ready(&client).await.add_learner(urls).await,
-            Code::FailedPrecondition,
-            exists,
-        );
+        assert_refused(ready(&client).await.add_voter(urls).await, Code::FailedPrecondition, exists);
+        assert_refused(ready(&client).await.add_learner(urls).await, Code::FailedPrecondition, exists);
         if let Some(other) = before.get(1) {
             assert_refused(
                 ready(&client).await.update_member(other.id, urls).await,
@@ -80,21 +68,9 @@ async fn refuses_invalid_changes(cluster: &Cluster, member: usize) {
 
     let not_found = "etcdserver: member not found";
     for id in [0, UNKNOWN_ID] {
-        assert_refused(
-            ready(&client).await.promote_member(id).await,
-            Code::NotFound,
-            not_found,
-        );
-        assert_refused(
-            ready(&client).await.remove_member(id).await,
-            Code::NotFound,
-            not_found,
-        );
-        assert_refused(
-            ready(&client).await.update_member(id, &[&free_url]).await,
-            Code::NotFound,
-            not_found,
-        );
+        assert_refused(ready(&client).await.promote_member(id).await, Code::NotFound, not_found);
+        assert_refused(ready(&client).await.remove_member(id).await, Code::NotFound, not_found);
+        assert_refused(ready(&client).await.update_member(id, &[&free_url]).await, Code::NotFound, not_found);
     }
     // etcd has another error for a voter that lags. The member that has served the changes above does not
     // lag.

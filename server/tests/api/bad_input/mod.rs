@@ -71,11 +71,9 @@ fn verdict(answer: &Answer, result: Result<(), Status>) -> Result<(), String> {
         }
         (Answer::RefusedAs(code), Err(status)) if status.code() == *code => Ok(()),
         (answer, Ok(())) => Err(format!("expected {answer:?}, was accepted")),
-        (answer, Err(status)) => Err(format!(
-            "expected {answer:?}, was refused with {:?} {:?}",
-            status.code(),
-            status.message()
-        )),
+        (answer, Err(status)) => {
+            Err(format!("expected {answer:?}, was refused with {:?} {:?}", status.code(), status.message()))
+        }
     }
 }
 
@@ -96,19 +94,11 @@ async fn run_table(door: Door) {
         if std::env::var("KELSON_BAD_INPUT_ROW").is_ok_and(|only| only != row.number.to_string()) {
             continue;
         }
-        let Row {
-            number,
-            case,
-            call,
-            answer,
-        } = row;
+        let Row { number, case, call, answer } = row;
         let name = format!("row {number}.{case} {door:?} {}", call.name());
         let client = cluster.client(door.member(&cluster).await);
         let outcome = verdict(&answer, call.send(&client).await);
-        println!(
-            "{name}: {}",
-            outcome.as_ref().map_or_else(String::as_str, |()| "ok")
-        );
+        println!("{name}: {}", outcome.as_ref().map_or_else(String::as_str, |()| "ok"));
         if let Err(why) = outcome {
             failures.push(format!("{name}: {why}; again: KELSON_BAD_INPUT_ROW={number}"));
         }

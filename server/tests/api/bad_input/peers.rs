@@ -98,11 +98,7 @@ impl Inside {
     }
 
     fn leaders_vote(&self) -> Option<peer::Vote> {
-        Some(peer::Vote {
-            term: self.term,
-            node: self.leader,
-            committed: true,
-        })
+        Some(peer::Vote { term: self.term, node: self.leader, committed: true })
     }
 
     fn at(&self, index: u64) -> Option<peer::LogId> {
@@ -129,10 +125,7 @@ impl Inside {
     }
 
     fn entry(&self, index: u64, payload: &[u8]) -> peer::Entry {
-        peer::Entry {
-            id: self.at(index),
-            payload: payload.to_vec().into(),
-        }
+        peer::Entry { id: self.at(index), payload: payload.to_vec().into() }
     }
 
     fn snapshot(&self, index: u64, frames: &[Vec<u8>]) -> Vec<u8> {
@@ -168,11 +161,7 @@ fn strangers(inside: &Inside) -> Vec<(&'static str, Vec<u8>, &'static str)> {
     vec![
         ("HTTP", b"GET / HTTP/1.1\r\n\r\n".to_vec(), ""),
         ("a frame of 4 GiB", vec![0xff; 64], ""),
-        (
-            "a frame of 60 MiB",
-            [&(60_u32 << 20).to_le_bytes()[..], &[0; 60]].concat(),
-            "",
-        ),
+        ("a frame of 60 MiB", [&(60_u32 << 20).to_le_bytes()[..], &[0; 60]].concat(), ""),
         ("a frame without content", vec![0; 64], ""),
         ("a wrong checksum", flipped, ""),
         ("an unknown kind", framed(&[0xee, 1, 2, 3]), ""),
@@ -180,36 +169,12 @@ fn strangers(inside: &Inside) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("a hello that does not decode", framed(&[HELLO, 0x0a, 0xff]), ""),
         (
             "another cluster",
-            says(peer::Hello {
-                cluster_id: inside.cluster_id ^ 1,
-                ..hello()
-            }),
+            says(peer::Hello { cluster_id: inside.cluster_id ^ 1, ..hello() }),
             "cluster ID mismatch",
         ),
-        (
-            "another member",
-            says(peer::Hello {
-                to: inside.target ^ 1,
-                ..hello()
-            }),
-            "member ID mismatch",
-        ),
-        (
-            "another version",
-            says(peer::Hello {
-                version: 9,
-                ..hello()
-            }),
-            "protocol version 9 is not 3",
-        ),
-        (
-            "no incarnations",
-            says(peer::Hello {
-                incarnations: None,
-                ..hello()
-            }),
-            "no incarnation report",
-        ),
+        ("another member", says(peer::Hello { to: inside.target ^ 1, ..hello() }), "member ID mismatch"),
+        ("another version", says(peer::Hello { version: 9, ..hello() }), "protocol version 9 is not 3"),
+        ("no incarnations", says(peer::Hello { incarnations: None, ..hello() }), "no incarnation report"),
         ("an unknown purpose", says(inside.hello(99)), ""),
     ]
 }
@@ -220,100 +185,38 @@ fn broken_members(inside: &Inside) -> Vec<(&'static str, u32, Vec<u8>)> {
     let next = inside.last + 1;
     let blank = |index| inside.entry(index, &[PAYLOAD_BLANK]);
     let one = |payload: &[u8]| inside.append(inside.last, vec![inside.entry(next, payload)]);
-    let forward = |proposal: &[u8]| {
-        frame(
-            FORWARD,
-            &peer::Forward {
-                proposals: vec![proposal.to_vec().into()],
-            },
-        )
-    };
+    let forward =
+        |proposal: &[u8]| frame(FORWARD, &peer::Forward { proposals: vec![proposal.to_vec().into()] });
     let image = |content: &[u8]| framed(&[&[SNAPSHOT_DATA][..], content].concat());
     let end = || framed(&[SNAPSHOT_END]);
     vec![
-        (
-            "an append without a vote",
-            FOR_APPENDS,
-            frame(APPEND, &peer::AppendRequest::default()),
-        ),
-        (
-            "an append that does not decode",
-            FOR_APPENDS,
-            framed(&[APPEND, 0x0a, 0xff]),
-        ),
+        ("an append without a vote", FOR_APPENDS, frame(APPEND, &peer::AppendRequest::default())),
+        ("an append that does not decode", FOR_APPENDS, framed(&[APPEND, 0x0a, 0xff])),
         ("an entry of an unknown kind", FOR_APPENDS, one(&[0xee, 1, 2, 3])),
         ("an entry without a payload", FOR_APPENDS, one(&[])),
-        (
-            "a batch that is none",
-            FOR_APPENDS,
-            one(&[PAYLOAD_BATCH, 0xff, 0xff, 0xff, 0xff, 0xff]),
-        ),
-        (
-            "a batch of a command that is none",
-            FOR_APPENDS,
-            one(&[PAYLOAD_BATCH, 1, 0, 0, 0, 0xff]),
-        ),
-        (
-            "a membership that is none",
-            FOR_APPENDS,
-            one(&[PAYLOAD_MEMBERSHIP, 0x0a, 0xff]),
-        ),
-        (
-            "a membership without members",
-            FOR_APPENDS,
-            one(&[PAYLOAD_MEMBERSHIP]),
-        ),
+        ("a batch that is none", FOR_APPENDS, one(&[PAYLOAD_BATCH, 0xff, 0xff, 0xff, 0xff, 0xff])),
+        ("a batch of a command that is none", FOR_APPENDS, one(&[PAYLOAD_BATCH, 1, 0, 0, 0, 0xff])),
+        ("a membership that is none", FOR_APPENDS, one(&[PAYLOAD_MEMBERSHIP, 0x0a, 0xff])),
+        ("a membership without members", FOR_APPENDS, one(&[PAYLOAD_MEMBERSHIP])),
         ("an entry without an id", FOR_APPENDS, {
             let mut entry = blank(next);
             entry.id = None;
             inside.append(inside.last, vec![entry])
         }),
-        (
-            "an append far ahead",
-            FOR_APPENDS,
-            inside.append(FAR, vec![blank(FAR + 1)]),
-        ),
-        (
-            "an entry far ahead of its predecessor",
-            FOR_APPENDS,
-            inside.append(inside.last, vec![blank(FAR)]),
-        ),
-        (
-            "an entry before its predecessor",
-            FOR_APPENDS,
-            inside.append(inside.last, vec![blank(1)]),
-        ),
-        (
-            "entries with a gap",
-            FOR_APPENDS,
-            inside.append(inside.last, vec![blank(next), blank(next + 7)]),
-        ),
-        (
-            "an entry at the end of numbers",
-            FOR_APPENDS,
-            inside.append(u64::MAX, vec![blank(u64::MAX)]),
-        ),
+        ("an append far ahead", FOR_APPENDS, inside.append(FAR, vec![blank(FAR + 1)])),
+        ("an entry far ahead of its predecessor", FOR_APPENDS, inside.append(inside.last, vec![blank(FAR)])),
+        ("an entry before its predecessor", FOR_APPENDS, inside.append(inside.last, vec![blank(1)])),
+        ("entries with a gap", FOR_APPENDS, inside.append(inside.last, vec![blank(next), blank(next + 7)])),
+        ("an entry at the end of numbers", FOR_APPENDS, inside.append(u64::MAX, vec![blank(u64::MAX)])),
         ("a forwarded command among appends", FOR_APPENDS, forward(&[1])),
-        (
-            "a vote among forwarded commands",
-            FOR_FORWARDS,
-            frame(VOTE, &peer::VoteRequest::default()),
-        ),
+        ("a vote among forwarded commands", FOR_FORWARDS, frame(VOTE, &peer::VoteRequest::default())),
         ("a command that is none", FOR_FORWARDS, forward(&[0xff; 32])),
         ("a command of no bytes", FOR_FORWARDS, forward(&[])),
-        (
-            "a question that does not decode",
-            FOR_AGREEMENT,
-            framed(&[STATE_HASH, 0x0a, 0xff]),
-        ),
+        ("a question that does not decode", FOR_AGREEMENT, framed(&[STATE_HASH, 0x0a, 0xff])),
         ("an image of garbage", FOR_SNAPSHOTS, {
             inside.snapshot(next + 1_000, &[image(&[0xee; 5_000]), end()])
         }),
-        (
-            "an image of nothing",
-            FOR_SNAPSHOTS,
-            inside.snapshot(next + 1_000, &[end()]),
-        ),
+        ("an image of nothing", FOR_SNAPSHOTS, inside.snapshot(next + 1_000, &[end()])),
         ("an image that is not finished", FOR_SNAPSHOTS, {
             inside.snapshot(next + 1_000, &[image(&[0xee; 100])])
         }),
@@ -424,13 +327,7 @@ async fn a_quiet_append_is_never_answered_and_a_refusal_closes_nothing() {
     let outcomes = loop {
         let inside = Inside::of(&cluster, member).await;
         let (known, far) = (inside.last, inside.last + 1_000_000);
-        let appends = [
-            (known, true),
-            (far, true),
-            (known, false),
-            (far, false),
-            (known, false),
-        ];
+        let appends = [(known, true), (far, true), (known, false), (far, false), (known, false)];
         let appends = appends.map(|(previous, quiet)| inside.append_heard(previous, vec![], quiet));
         let hello = frame(HELLO, &inside.hello(FOR_APPENDS));
         let mut stream = TcpStream::connect(endpoint).await.expect("the port is open");
@@ -439,18 +336,14 @@ async fn a_quiet_append_is_never_answered_and_a_refusal_closes_nothing() {
         let mut reply = Vec::new();
         // The hello and three responses.
         for _ in 0..4 {
-            let length = in_time("a frame", stream.read_u32_le())
-                .await
-                .expect("a member answers");
+            let length = in_time("a frame", stream.read_u32_le()).await.expect("a member answers");
             let mut rest = vec![0; 4 + length as usize];
             stream.read_exact(&mut rest).await.expect("a whole frame");
             reply.extend(length.to_le_bytes().into_iter().chain(rest));
         }
         // On a busy machine terms end by themselves, and with them the right to append.
         if Inside::of(&cluster, member).await.term == inside.term {
-            let replies = frames(&reply)
-                .into_iter()
-                .filter(|(kind, _)| *kind == APPEND_REPLY);
+            let replies = frames(&reply).into_iter().filter(|(kind, _)| *kind == APPEND_REPLY);
             let outcome = |(_, message)| peer::AppendReply::decode(message).expect("a reply").outcome;
             break replies.map(outcome).collect::<Vec<_>>();
         }
@@ -459,11 +352,7 @@ async fn a_quiet_append_is_never_answered_and_a_refusal_closes_nothing() {
     assert!(
         matches!(
             outcomes[..],
-            [
-                Some(Outcome::Accepted(_)),
-                Some(Outcome::Conflict(_)),
-                Some(Outcome::Accepted(_))
-            ]
+            [Some(Outcome::Accepted(_)), Some(Outcome::Conflict(_)), Some(Outcome::Accepted(_))]
         ),
         "{outcomes:?}"
     );

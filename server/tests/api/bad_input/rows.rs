@@ -78,16 +78,9 @@ impl Given {
         let compacted = client.put("present", "1").await;
         client.put("present", "2").await;
         let newest = client.put("present", "3").await;
-        let physical = pb::CompactionRequest {
-            revision: newest - 1,
-            physical: true,
-        };
+        let physical = pb::CompactionRequest { revision: newest - 1, physical: true };
         client.kv().compact(physical).await.expect("compaction succeeds");
-        Given {
-            compacted,
-            newest,
-            lease,
-        }
+        Given { compacted, newest, lease }
     }
 }
 
@@ -101,12 +94,7 @@ impl Table {
     fn add(&mut self, number: u32, answer: &Answer, calls: impl IntoIterator<Item = Call>) {
         for call in calls {
             let case = self.rows.iter().filter(|row| row.number == number).count();
-            self.rows.push(Row {
-                number,
-                case,
-                call,
-                answer: answer.clone(),
-            });
+            self.rows.push(Row { number, case, call, answer: answer.clone() });
         }
     }
 
@@ -216,34 +204,16 @@ fn put_present(change: impl FnOnce(&mut pb::PutRequest)) -> pb::PutRequest {
 fn writes(table: &mut Table, given: &Given) {
     use Call::{Delete, Put};
     use Code::{InvalidArgument, NotFound, ResourceExhausted};
-    table.refused(
-        1,
-        InvalidArgument,
-        EMPTY_KEY,
-        [Put(put("", "v")), Delete(delete(""))],
-    );
+    table.refused(1, InvalidArgument, EMPTY_KEY, [Put(put("", "v")), Delete(delete(""))]);
     let with_value = put_present(|request| request.ignore_value = true);
-    table.refused(
-        5,
-        InvalidArgument,
-        VALUE,
-        [Put(with_value.clone()), of(Op::RequestPut(with_value))],
-    );
+    table.refused(5, InvalidArgument, VALUE, [Put(with_value.clone()), of(Op::RequestPut(with_value))]);
     let with_lease = put_present(|request| {
         request.ignore_lease = true;
         request.lease = given.lease;
     });
-    table.refused(
-        5,
-        InvalidArgument,
-        LEASE,
-        [Put(with_lease.clone()), of(Op::RequestPut(with_lease))],
-    );
-    let absent = |ignore_value| pb::PutRequest {
-        ignore_value,
-        ignore_lease: !ignore_value,
-        ..put("absent", "")
-    };
+    table.refused(5, InvalidArgument, LEASE, [Put(with_lease.clone()), of(Op::RequestPut(with_lease))]);
+    let absent =
+        |ignore_value| pb::PutRequest { ignore_value, ignore_lease: !ignore_value, ..put("absent", "") };
     table.refused(
         6,
         InvalidArgument,
@@ -257,29 +227,14 @@ fn writes(table: &mut Table, given: &Given) {
     );
     for lease in [UNKNOWN_LEASE, -1, i64::MIN] {
         let request = put_present(|request| request.lease = lease);
-        table.refused(
-            7,
-            NotFound,
-            NO_LEASE,
-            [Put(request.clone()), of(Op::RequestPut(request))],
-        );
+        table.refused(7, NotFound, NO_LEASE, [Put(request.clone()), of(Op::RequestPut(request))]);
     }
     let large = put("present", &"v".repeat(TOO_LARGE_BYTES));
-    table.refused(
-        8,
-        InvalidArgument,
-        TOO_LARGE,
-        [Put(large.clone()), of(Op::RequestPut(large))],
-    );
+    table.refused(8, InvalidArgument, TOO_LARGE, [Put(large.clone()), of(Op::RequestPut(large))]);
     let above_grpc = put("present", &"v".repeat(3 << 20));
     table.add(8, &Answer::RefusedAs(ResourceExhausted), [Put(above_grpc)]);
     let odd_keys: [&[u8]; 4] = [b"\0", b"a\0b", b"\xff\xff", b"\xc3\x28 is no UTF-8"];
-    let odd = odd_keys.map(|key| {
-        Put(pb::PutRequest {
-            key: Bytes::copy_from_slice(key),
-            ..put("", "v")
-        })
-    });
+    let odd = odd_keys.map(|key| Put(pb::PutRequest { key: Bytes::copy_from_slice(key), ..put("", "v") }));
     table.done(9, odd);
     table.done(9, [Put(put(&"k".repeat(1 << 20), "v"))]);
     table.accepted(
@@ -338,10 +293,7 @@ fn txns(table: &mut Table, given: &Given) {
             12,
             InvalidArgument,
             DUPLICATE_KEY,
-            [
-                Txn(txn(vec![], ops.clone(), vec![])),
-                Txn(txn(vec![], vec![], ops)),
-            ],
+            [Txn(txn(vec![], ops.clone(), vec![])), Txn(txn(vec![], vec![], ops))],
         );
     }
     let overlapping = || Op::RequestDeleteRange(delete("absent"));
@@ -353,30 +305,17 @@ fn txns(table: &mut Table, given: &Given) {
         InvalidArgument,
         ABSENT_KEY,
         [
-            Txn(pb::TxnRequest {
-                success: no_request.clone(),
-                ..Default::default()
-            }),
-            Txn(pb::TxnRequest {
-                failure: no_request,
-                ..Default::default()
-            }),
+            Txn(pb::TxnRequest { success: no_request.clone(), ..Default::default() }),
+            Txn(pb::TxnRequest { failure: no_request, ..Default::default() }),
         ],
     );
     let out_of_reach = |revision| vec![put_op("a"), Op::RequestRange(at(revision))];
-    for (revision, text) in [
-        (given.newest + 10, FUTURE),
-        (i64::MAX, FUTURE),
-        (given.compacted, COMPACTED),
-    ] {
+    for (revision, text) in [(given.newest + 10, FUTURE), (i64::MAX, FUTURE), (given.compacted, COMPACTED)] {
         table.refused(
             15,
             OutOfRange,
             text,
-            [
-                Txn(txn(vec![], out_of_reach(revision), vec![])),
-                of(inner(out_of_reach(revision))),
-            ],
+            [Txn(txn(vec![], out_of_reach(revision), vec![])), of(inner(out_of_reach(revision)))],
         );
     }
     let unknown = |result, target| pb::Compare {
@@ -396,11 +335,7 @@ fn nesting(table: &mut Table) {
         TOO_MANY,
         [Call::Txn(nested(140)), Call::Raw(TXN, nested_message(140))],
     );
-    table.add(
-        17,
-        &Answer::RefusedSomehow,
-        [Call::Raw(TXN, nested_message(20_000))],
-    );
+    table.add(17, &Answer::RefusedSomehow, [Call::Raw(TXN, nested_message(20_000))]);
 }
 
 fn compactions(table: &mut Table, given: &Given) {
@@ -414,27 +349,10 @@ fn leases(table: &mut Table, given: &Given) {
     use Call::{Grant, KeepAlive, Revoke, TimeToLive};
     let too_large = [9_000_000_001, i64::MAX].map(|ttl| Grant { ttl, id: 0 });
     table.refused(19, Code::OutOfRange, TTL_TOO_LARGE, too_large);
-    let taken = Grant {
-        ttl: 60,
-        id: given.lease,
-    };
-    table.refused(
-        19,
-        Code::FailedPrecondition,
-        "etcdserver: lease already exists",
-        [taken],
-    );
-    table.done(
-        19,
-        [
-            Grant { ttl: 0, id: 0 },
-            Grant { ttl: -1, id: 0 },
-            Grant {
-                ttl: i64::MIN,
-                id: i64::MIN,
-            },
-        ],
-    );
+    let taken = Grant { ttl: 60, id: given.lease };
+    table.refused(19, Code::FailedPrecondition, "etcdserver: lease already exists", [taken]);
+    table
+        .done(19, [Grant { ttl: 0, id: 0 }, Grant { ttl: -1, id: 0 }, Grant { ttl: i64::MIN, id: i64::MIN }]);
     table.refused(20, Code::NotFound, NO_LEASE, [UNKNOWN_LEASE, 0, -1].map(Revoke));
     table.accepted(20, [UNKNOWN_LEASE, 0, -1].map(TimeToLive));
     table.accepted(20, [UNKNOWN_LEASE, 0, -1].map(KeepAlive));
@@ -451,10 +369,7 @@ fn maintenance(table: &mut Table, given: &Given, door: Door) {
     table.refused(31, Code::OutOfRange, FUTURE, future);
     table.refused(31, Code::OutOfRange, COMPACTED, [Call::HashKv(given.compacted)]);
     if Difference::UnknownAlarm.applies() {
-        let unknown = pb::AlarmRequest {
-            action: 9,
-            ..Default::default()
-        };
+        let unknown = pb::AlarmRequest { action: 9, ..Default::default() };
         let text = "etcdserver: invalid alarm request";
         table.refused(31, Code::InvalidArgument, text, [Call::Alarm(unknown)]);
     }
@@ -479,11 +394,7 @@ fn wire(table: &mut Table) {
     table.add(37, &malformed, served.map(|path| Call::Raw(path, cut())));
     let unknown = ["/etcdserverpb.KV/Nothing", "/no.such.Service/Call", "/"];
     let unimplemented = Answer::RefusedAs(Code::Unimplemented);
-    table.add(
-        37,
-        &unimplemented,
-        unknown.map(|path| Call::Raw(path, Vec::new())),
-    );
+    table.add(37, &unimplemented, unknown.map(|path| Call::Raw(path, Vec::new())));
     let mut later = prost::Message::encode_to_vec(&put("k", "v"));
     // Field 1000, a varint, as a later version may send it.
     later.extend([0xc0, 0x3e, 0x01]);

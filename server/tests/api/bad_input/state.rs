@@ -23,13 +23,8 @@ impl State {
         client.range(single("present")).await.expect("range succeeds");
         let hash = client.hash_kv(0).await.expect("hash succeeds");
         let leases = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
-        let mut leases: Vec<i64> = leases
-            .expect("leases are listed")
-            .into_inner()
-            .leases
-            .iter()
-            .map(|lease| lease.id)
-            .collect();
+        let mut leases: Vec<i64> =
+            leases.expect("leases are listed").into_inner().leases.iter().map(|lease| lease.id).collect();
         leases.sort_unstable();
         let alarms = client.maintenance().alarm(pb::AlarmRequest::default()).await;
         State {
@@ -67,11 +62,7 @@ pub struct Footprint {
 impl Footprint {
     /// As it is now. Members that the test did not start are not looked at.
     pub fn of(cluster: &Cluster) -> Footprint {
-        Footprint {
-            resident: (0..cluster.size())
-                .map(|member| cluster.resident_bytes(member))
-                .collect(),
-        }
+        Footprint { resident: (0..cluster.size()).map(|member| cluster.resident_bytes(member)).collect() }
     }
 
     /// Asserts that every process is still the same and that none of Kelson's has grown much.
@@ -79,10 +70,7 @@ impl Footprint {
         for (member, growth) in self.check_alive(cluster).into_iter().enumerate() {
             println!("member {member} grew by {growth} bytes");
             if Difference::BoundedMemory.applies() {
-                assert!(
-                    growth < GROWTH_BYTES_MAX,
-                    "member {member} grew by {growth} bytes"
-                );
+                assert!(growth < GROWTH_BYTES_MAX, "member {member} grew by {growth} bytes");
             }
         }
     }
@@ -92,9 +80,7 @@ impl Footprint {
         let mut growths = Vec::new();
         for (member, before) in self.resident.iter().enumerate() {
             let Some(before) = before else { continue };
-            let after = cluster
-                .resident_bytes(member)
-                .unwrap_or_else(|| panic!("member {member} has ended"));
+            let after = cluster.resident_bytes(member).unwrap_or_else(|| panic!("member {member} has ended"));
             growths.push(after.saturating_sub(*before));
         }
         growths

@@ -40,19 +40,10 @@ async fn a_watcher_of_compacted_history_is_created_and_canceled() {
         client.compact(compacted).await.expect("compaction succeeds");
         for start_revision in [1, first] {
             let mut watching = client.watch();
-            let id = watching
-                .created(pb::WatchCreateRequest {
-                    start_revision,
-                    ..on_key("k")
-                })
-                .await;
+            let id = watching.created(pb::WatchCreateRequest { start_revision, ..on_key("k") }).await;
             let reply = watching.next().await;
             assert!(reply.canceled && !reply.created, "{door:?}: {reply:?}");
-            let told = (
-                reply.watch_id,
-                reply.compact_revision,
-                reply.cancel_reason.as_str(),
-            );
+            let told = (reply.watch_id, reply.compact_revision, reply.cancel_reason.as_str());
             assert_eq!(told, (id, compacted, ""), "{door:?} from {start_revision}");
             assert_alive(&mut watching, &client, "after a compacted start").await;
         }
@@ -64,14 +55,8 @@ fn refused_watchers(taken: i64) -> Vec<(pb::WatchCreateRequest, &'static str)> {
     const EMPTY: &str = "mvcc: watcher range is empty";
     const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
     const DUPLICATE: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-    let from = |start_revision| pb::WatchCreateRequest {
-        start_revision,
-        ..on_key("k")
-    };
-    let with_id = |watch_id| pb::WatchCreateRequest {
-        watch_id,
-        ..on_key("k")
-    };
+    let from = |start_revision| pb::WatchCreateRequest { start_revision, ..on_key("k") };
+    let with_id = |watch_id| pb::WatchCreateRequest { watch_id, ..on_key("k") };
     vec![
         (from(-1), COMPACTED),
         (from(i64::MIN), COMPACTED),
@@ -91,20 +76,13 @@ async fn watchers_that_cannot_be_are_refused_and_the_stream_stays() {
         let (cluster, member) = door.open().await;
         let client = cluster.client(member);
         let mut watching = client.watch();
-        let taken = pb::WatchCreateRequest {
-            watch_id: TAKEN,
-            ..on_key("elsewhere")
-        };
+        let taken = pb::WatchCreateRequest { watch_id: TAKEN, ..on_key("elsewhere") };
         watching.created(taken).await;
         for (request, reason) in refused_watchers(TAKEN) {
             let what = format!("{door:?} {request:?}");
             let reply = watching.create(request).await;
             assert!(reply.created && reply.canceled, "{what}: {reply:?}");
-            assert_eq!(
-                (reply.watch_id, reply.cancel_reason.as_str()),
-                (-1, reason),
-                "{what}"
-            );
+            assert_eq!((reply.watch_id, reply.cancel_reason.as_str()), (-1, reason), "{what}");
             assert_alive(&mut watching, &client, &what).await;
         }
     }
@@ -151,10 +129,7 @@ async fn ten_thousand_watchers_asked_for_without_reading_cost_little() {
     let asking = async {
         for _ in 0..WATCHERS {
             let request_union = Some(RequestUnion::CreateRequest(on_key("k")));
-            requests
-                .send(pb::WatchRequest { request_union })
-                .await
-                .expect("the stream is open");
+            requests.send(pb::WatchRequest { request_union }).await.expect("the stream is open");
         }
     };
     let others = async {
@@ -172,9 +147,7 @@ async fn ten_thousand_watchers_asked_for_without_reading_cost_little() {
         footprint.check(&cluster);
         // Whoever reads after all finds every reply.
         for _ in 0..WATCHERS {
-            let reply = in_time("a reply", stream.message())
-                .await
-                .expect("the stream is open");
+            let reply = in_time("a reply", stream.message()).await.expect("the stream is open");
             assert!(reply.expect("the stream is open").created);
         }
         replies = Some(stream);
@@ -203,10 +176,7 @@ async fn readers_that_do_not_read_cost_little_and_lose_nothing() {
         for _ in 0..REVISIONS {
             client.put("k", &large).await;
         }
-        cluster
-            .resident_bytes(0)
-            .zip(before)
-            .map(|(after, before)| after.saturating_sub(before))
+        cluster.resident_bytes(0).zip(before).map(|(after, before)| after.saturating_sub(before))
     };
     // The first round shows what the history itself takes.
     let alone = grown_by_writing().await;
@@ -223,10 +193,7 @@ async fn readers_that_do_not_read_cost_little_and_lose_nothing() {
     {
         println!("{alone} bytes alone, {with_readers} with {READERS} readers that do not read");
         let bound = alone + READERS as u64 * READER_BYTES_MAX;
-        assert!(
-            with_readers < bound,
-            "{with_readers} bytes, {alone} without readers"
-        );
+        assert!(with_readers < bound, "{with_readers} bytes, {alone} without readers");
     }
     client.range(single("k")).await.expect("others are served");
     for watching in &mut readers {

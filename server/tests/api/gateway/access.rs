@@ -39,19 +39,10 @@ async fn a_page_of_another_origin_is_refused_unless_it_is_listed() {
         return;
     }
     let cluster = Cluster::fresh(1, &["--cors=https://ui.example:443"]).await;
-    for origin in [
-        "https://news.example",
-        "http://localhost:3000",
-        "http://ui.example",
-        "null",
-    ] {
+    for origin in ["https://news.example", "http://localhost:3000", "http://ui.example", "null"] {
         let origin = format!("Origin: {origin}");
         for target in ["POST /v3/kv/put", "OPTIONS /v3/kv/put", "GET /status/json"] {
-            assert_eq!(
-                status(&cluster, target, &[&origin]).await,
-                403,
-                "{origin}: {target}"
-            );
+            assert_eq!(status(&cluster, target, &[&origin]).await, 403, "{origin}: {target}");
         }
         assert_eq!(websocket_status(&cluster, &[&origin]).await, 403, "{origin}");
     }
@@ -86,30 +77,16 @@ async fn by_default_a_browser_needs_the_members_own_name_and_origin() {
     // A page can replace the user agent, but cannot remove the others.
     for mark in [BROWSER, SERVICE_ORIGIN, "Sec-Fetch-Site: same-origin"] {
         for target in ["POST /v3/kv/put", "GET /status/json", "GET /debug/vars"] {
-            assert_eq!(
-                status(&cluster, target, &[SERVICE, mark]).await,
-                421,
-                "{mark}: {target}"
-            );
+            assert_eq!(status(&cluster, target, &[SERVICE, mark]).await, 421, "{mark}: {target}");
         }
     }
     // Deno's `fetch` sends only a language. A browser's POST has an origin too.
-    for (target, expected) in [
-        ("GET /status/json", 421),
-        ("GET /debug/vars", 421),
-        ("POST /v3/kv/put", 200),
-        ("GET /version", 200),
-    ] {
-        assert_eq!(
-            status(&cluster, target, &[SERVICE, "Accept-Language: *"]).await,
-            expected,
-            "{target}"
-        );
+    for (target, expected) in
+        [("GET /status/json", 421), ("GET /debug/vars", 421), ("POST /v3/kv/put", 200), ("GET /version", 200)]
+    {
+        assert_eq!(status(&cluster, target, &[SERVICE, "Accept-Language: *"]).await, expected, "{target}");
     }
-    assert_eq!(
-        websocket_status(&cluster, &[BROWSER, SERVICE, SERVICE_ORIGIN]).await,
-        421
-    );
+    assert_eq!(websocket_status(&cluster, &[BROWSER, SERVICE, SERVICE_ORIGIN]).await, 421);
     for host in ["localhost.example", "127.0.0.1.example:2379"] {
         let host = format!("Host: {host}");
         assert_eq!(status(&cluster, "GET /status", &[BROWSER, &host]).await, 421);
@@ -124,18 +101,9 @@ async fn by_default_a_browser_needs_the_members_own_name_and_origin() {
 async fn programs_are_served_under_any_name_and_with_any_content_type() {
     let cluster = Cluster::single().await;
     for headers in [
-        &[
-            "User-Agent: curl/7.88.1",
-            "Content-Type: application/x-www-form-urlencoded",
-        ][..],
-        &[
-            "User-Agent: Patroni/4.0.4 Python/3.11.2 Linux",
-            "Accept-Encoding: identity",
-        ],
-        &[
-            "User-Agent: lua-resty-http/0.17.2 (Lua) ngx_lua/10026",
-            "Content-Type: text/plain",
-        ],
+        &["User-Agent: curl/7.88.1", "Content-Type: application/x-www-form-urlencoded"][..],
+        &["User-Agent: Patroni/4.0.4 Python/3.11.2 Linux", "Accept-Encoding: identity"],
+        &["User-Agent: lua-resty-http/0.17.2 (Lua) ngx_lua/10026", "Content-Type: text/plain"],
         &["User-Agent: node", "Accept-Language: *", "Sec-Fetch-Mode: cors"],
         &["User-Agent: Mozilla/5.0 (Windows NT 10.0; en-US) PowerShell/7.4.6"],
         &["User-Agent: Mozilla/5.0 (compatible; monitor/1.0)"],
@@ -157,24 +125,12 @@ async fn programs_are_served_under_any_name_and_with_any_content_type() {
 async fn a_star_allows_every_origin_and_name() {
     let cluster = Cluster::fresh(1, &["--cors=*", "--host-whitelist=*"]).await;
     let mut connection = Connection::open(&cluster).await;
-    for target in [
-        "OPTIONS /v3/kv/range",
-        "POST /v3/kv/range",
-        "GET /health",
-        "GET /nothing",
-    ] {
-        let (head, _) = connection
-            .exchange(target, &[BROWSER, SERVICE, "Origin: http://any.example"], "")
-            .await;
+    for target in ["OPTIONS /v3/kv/range", "POST /v3/kv/range", "GET /health", "GET /nothing"] {
+        let (head, _) =
+            connection.exchange(target, &[BROWSER, SERVICE, "Origin: http://any.example"], "").await;
         assert_eq!(head.header(ALLOW_ORIGIN), Some("*"), "{target}");
-        assert_eq!(
-            head.header("access-control-allow-methods"),
-            Some("POST, GET, OPTIONS, PUT, DELETE")
-        );
-        assert_eq!(
-            head.header("access-control-allow-headers"),
-            Some("accept, content-type, authorization")
-        );
+        assert_eq!(head.header("access-control-allow-methods"), Some("POST, GET, OPTIONS, PUT, DELETE"));
+        assert_eq!(head.header("access-control-allow-headers"), Some("accept, content-type, authorization"));
     }
 }
 
@@ -189,40 +145,27 @@ async fn flags_restrict_origins_and_hosts_and_turn_the_gateway_off() {
     let cluster = Cluster::fresh(1, &flags).await;
     let mut connection = Connection::open(&cluster).await;
     for (origin, is_allowed) in [("https://b.example:443", true), ("https://b.example:444", false)] {
-        let (head, _) = connection
-            .exchange("GET /livez", &[&format!("Origin: {origin}")], "")
-            .await;
+        let (head, _) = connection.exchange("GET /livez", &[&format!("Origin: {origin}")], "").await;
         let is_refused = !is_allowed && Difference::WebPagesAreRefused.applies();
         assert_eq!(
             (head.status, head.header(ALLOW_ORIGIN)),
             (if is_refused { 403 } else { 200 }, is_allowed.then_some(origin))
         );
     }
-    for (host, status) in [
-        ("localhost:1", 200),
-        ("[::1]:1", 200),
-        ("127.0.0.1:1", 421),
-        ("localhost.example", 421),
-    ] {
-        let (head, _) = connection
-            .exchange("OPTIONS /", &[&format!("Host: {host}")], "")
-            .await;
+    for (host, status) in
+        [("localhost:1", 200), ("[::1]:1", 200), ("127.0.0.1:1", 421), ("localhost.example", 421)]
+    {
+        let (head, _) = connection.exchange("OPTIONS /", &[&format!("Host: {host}")], "").await;
         assert_eq!(head.status, status, "{host}");
     }
     // The gRPC message of a put of the key `k`.
     let (path, put) = ("POST /etcdserverpb.KV/Put", "\0\0\0\0\x03\x0a\x01k");
     let headers = ["Host: other:1", "Content-Type: application/grpc"];
-    let (head, _) = Connection::open(&cluster)
-        .await
-        .exchange(path, &headers, put)
-        .await;
+    let (head, _) = Connection::open(&cluster).await.exchange(path, &headers, put).await;
     assert_eq!((head.status, cluster.client(0).get("k").await), (421, None));
     let (head, body) = connection.exchange("GET /version", &["Host: other:1"], "").await;
     assert_eq!(head.header("x-content-type-options"), Some("nosniff"));
-    assert!(
-        body.contains("\n  - e.g. etcd --host-whitelist \"other\"\n"),
-        "{body}"
-    );
+    assert!(body.contains("\n  - e.g. etcd --host-whitelist \"other\"\n"), "{body}");
     let (head, body) = connection.exchange("POST /v3/kv/range", &[], "{}").await;
     assert_eq!((head.status, body.as_str()), (404, "404 page not found\n"));
 }
@@ -237,9 +180,7 @@ async fn the_host_whitelist_applies_on_a_listener_for_grpc_alone() {
     for (host, status) in [("Host: other", 421), ("Host: localhost", 200)] {
         let mut connection = Connection::open(&cluster).await;
         let headers = [host, "Content-Type: application/grpc"];
-        connection
-            .send("POST /etcdserverpb.KV/Put", &headers, "\0\0\0\0\x03\x0a\x01k")
-            .await;
+        connection.send("POST /etcdserverpb.KV/Put", &headers, "\0\0\0\0\x03\x0a\x01k").await;
         assert_eq!(connection.head().await.status, status);
         assert_eq!(cluster.client(0).get("k").await.is_some(), status == 200);
     }

@@ -35,19 +35,13 @@ impl Head {
 
 impl Connection {
     pub async fn open(cluster: &Cluster) -> Self {
-        let stream = TcpStream::connect(cluster.endpoint(0))
-            .await
-            .expect("the port is open");
+        let stream = TcpStream::connect(cluster.endpoint(0)).await.expect("the port is open");
         stream.set_nodelay(true).expect("a TCP socket");
-        Self {
-            stream: BufReader::new(stream),
-        }
+        Self { stream: BufReader::new(stream) }
     }
 
     pub async fn write(&mut self, text: &str) {
-        in_time("a write", self.stream.write_all(text.as_bytes()))
-            .await
-            .expect("the connection is open");
+        in_time("a write", self.stream.write_all(text.as_bytes())).await.expect("the connection is open");
     }
 
     /// Sends a request. `target` is the method and the path; `headers` are lines, and may replace `Host`.
@@ -56,10 +50,8 @@ impl Connection {
         let host = if has_host { "" } else { "Host: localhost\r\n" };
         let headers: String = headers.iter().flat_map(|header| [header, "\r\n"]).collect();
         let length = body.len();
-        self.write(&format!(
-            "{target} HTTP/1.1\r\n{host}{headers}Content-Length: {length}\r\n\r\n{body}"
-        ))
-        .await;
+        self.write(&format!("{target} HTTP/1.1\r\n{host}{headers}Content-Length: {length}\r\n\r\n{body}"))
+            .await;
     }
 
     /// Sends a request and reads the whole response.
@@ -70,9 +62,7 @@ impl Connection {
 
     /// Makes a unary call that must succeed.
     pub async fn call(&mut self, path: &str, request: Value) -> Value {
-        let (head, body) = self
-            .exchange(&format!("POST {path}"), &[], &request.to_string())
-            .await;
+        let (head, body) = self.exchange(&format!("POST {path}"), &[], &request.to_string()).await;
         assert_eq!(head.status, 200, "{path}: {body}");
         json(&body)
     }
@@ -84,20 +74,12 @@ impl Connection {
     }
 
     pub async fn head(&mut self) -> Head {
-        let status = self
-            .line()
-            .await
-            .split(' ')
-            .nth(1)
-            .and_then(|code| code.parse().ok());
+        let status = self.line().await.split(' ').nth(1).and_then(|code| code.parse().ok());
         let mut headers = BTreeMap::new();
         while let Some((name, value)) = self.line().await.split_once(':') {
             headers.insert(name.to_lowercase(), value.trim().to_owned());
         }
-        Head {
-            status: status.expect("a status line"),
-            headers,
-        }
+        Head { status: status.expect("a status line"), headers }
     }
 
     pub async fn body(&mut self, head: &Head) -> String {
@@ -132,19 +114,13 @@ impl Connection {
     async fn line(&mut self) -> String {
         let mut line = String::new();
         let length = in_time("a line", self.stream.read_line(&mut line)).await;
-        assert_ne!(
-            length.expect("the connection is open"),
-            0,
-            "the server closed the connection"
-        );
+        assert_ne!(length.expect("the connection is open"), 0, "the server closed the connection");
         line.trim_end().to_owned()
     }
 
     async fn text(&mut self, length: usize) -> String {
         let mut bytes = vec![0; length];
-        in_time("a body", self.stream.read_exact(&mut bytes))
-            .await
-            .expect("the connection is open");
+        in_time("a body", self.stream.read_exact(&mut bytes)).await.expect("the connection is open");
         String::from_utf8(bytes).expect("UTF-8")
     }
 }
@@ -158,7 +134,5 @@ pub fn base64(bytes: impl AsRef<[u8]>) -> String {
 }
 
 pub fn unbase64(value: &Value) -> Vec<u8> {
-    STANDARD
-        .decode(value.as_str().expect("a string"))
-        .expect("base64")
+    STANDARD.decode(value.as_str().expect("a string")).expect("base64")
 }

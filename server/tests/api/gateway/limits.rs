@@ -14,9 +14,7 @@ async fn a_late_body_of_a_get_leaves_the_connection_usable() {
     let cluster = Cluster::single().await;
     let mut connection = Connection::open(&cluster).await;
     for _ in 0..2 {
-        connection
-            .write("GET /version HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n")
-            .await;
+        connection.write("GET /version HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n").await;
         // Makes it likely that the server sees the head alone. The test passes whatever the timing.
         tokio::time::sleep(Duration::from_millis(100)).await;
         connection.write("{}").await;
@@ -29,45 +27,17 @@ async fn oversized_and_deeply_nested_requests_get_an_error_and_write_nothing() {
     let cluster = Cluster::single().await;
     let before = cluster.client(0).revision().await;
     let put = |bytes: usize| format!(r#"{{"key":"aw==","value":"{}"}}"#, "A".repeat(bytes / 3 * 4));
-    let nested = |depth| {
-        [
-            r#"{"success":[{"request_txn":"#.repeat(depth),
-            "{}".into(),
-            "}]}".repeat(depth),
-        ]
-        .concat()
-    };
+    let nested =
+        |depth| [r#"{"success":[{"request_txn":"#.repeat(depth), "{}".into(), "}]}".repeat(depth)].concat();
     let mut connection = Connection::open(&cluster).await;
     for (path, body, status, text) in [
         ("put", put(1_800_000), 400, "etcdserver: request is too large"),
-        (
-            "put",
-            put(2_400_000),
-            429,
-            "grpc: received message larger than max (2400008 vs. 2097152)",
-        ),
-        (
-            "put",
-            put(9_000_000),
-            429,
-            "grpc: received message larger than max",
-        ),
-        (
-            "txn",
-            nested(200),
-            400,
-            "etcdserver: too many operations in txn request",
-        ),
-        (
-            "txn",
-            "[".repeat(20_000),
-            400,
-            "invalid character '[' exceeded max depth",
-        ),
+        ("put", put(2_400_000), 429, "grpc: received message larger than max (2400008 vs. 2097152)"),
+        ("put", put(9_000_000), 429, "grpc: received message larger than max"),
+        ("txn", nested(200), 400, "etcdserver: too many operations in txn request"),
+        ("txn", "[".repeat(20_000), 400, "invalid character '[' exceeded max depth"),
     ] {
-        let (head, error) = connection
-            .exchange(&format!("POST /v3/kv/{path}"), &[], &body)
-            .await;
+        let (head, error) = connection.exchange(&format!("POST /v3/kv/{path}"), &[], &body).await;
         assert!(head.status == status && error.contains(text), "{head:?} {error}");
     }
     assert_eq!(cluster.client(0).revision().await, before);
@@ -88,15 +58,9 @@ async fn a_request_that_cannot_succeed_is_refused_before_its_end() {
     ] {
         let mut connection = Connection::open(&cluster).await;
         connection
-            .write(&format!(
-                "POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\n{framing}\r\n\r\n{start}"
-            ))
+            .write(&format!("POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\n{framing}\r\n\r\n{start}"))
             .await;
-        assert_eq!(
-            json(&connection.response().await.1)["code"],
-            code,
-            "{path} {framing}"
-        );
+        assert_eq!(json(&connection.response().await.1)["code"], code, "{path} {framing}");
     }
     let mut connection = Connection::open(&cluster).await;
     let head = "POST /v3/lease/keepalive HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -111,9 +75,8 @@ async fn a_request_that_cannot_succeed_is_refused_before_its_end() {
 async fn long_responses_arrive_complete() {
     let cluster = Cluster::single().await;
     let mut connection = Connection::open(&cluster).await;
-    let values: Vec<Vec<u8>> = (0..5)
-        .map(|index| (0..=250).cycle().take(300_000 + index).collect())
-        .collect();
+    let values: Vec<Vec<u8>> =
+        (0..5).map(|index| (0..=250).cycle().take(300_000 + index).collect()).collect();
     for (index, value) in values.iter().enumerate() {
         let put = json!({"key": base64(format!("k{index}")), "value": base64(value)});
         connection.call("/v3/kv/put", put).await;
@@ -129,12 +92,7 @@ async fn long_responses_arrive_complete() {
         &responses[0]["response_range"]["kvs"],
         &responses[1]["response_delete_range"]["prev_kvs"],
     ] {
-        let found: Vec<_> = kvs
-            .as_array()
-            .expect("a list")
-            .iter()
-            .map(|kv| unbase64(&kv["value"]))
-            .collect();
+        let found: Vec<_> = kvs.as_array().expect("a list").iter().map(|kv| unbase64(&kv["value"])).collect();
         assert!(found == values, "the values differ");
     }
 }
@@ -158,8 +116,5 @@ async fn a_compare_with_an_unknown_enum_name_runs_no_branch() {
         assert_eq!(head.status, 200, "{order:?}");
     }
     let watch = r#"{"create_request":{"key":"aw==","filters":[""]}}"#;
-    assert_eq!(
-        connection.exchange("POST /v3/watch", &[], watch).await.0.status,
-        400
-    );
+    assert_eq!(connection.exchange("POST /v3/watch", &[], watch).await.0.status, 400);
 }

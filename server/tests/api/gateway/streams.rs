@@ -33,9 +33,7 @@ async fn a_deadline_ends_a_stream_with_an_error_line() {
     let cluster = Cluster::single().await;
     let mut connection = Connection::open(&cluster).await;
     let create = r#"{"create_request":{"key":"aw=="}}"#;
-    let (_, body) = connection
-        .exchange("POST /v3/watch", &["Grpc-Timeout: 300m"], create)
-        .await;
+    let (_, body) = connection.exchange("POST /v3/watch", &["Grpc-Timeout: 300m"], create).await;
     let last = json(body.lines().last().expect("a line"));
     // On a slow machine the deadline may pass before the call starts.
     assert_eq!(last.get("error").unwrap_or(&last)["code"], 4, "{body}");
@@ -47,16 +45,8 @@ async fn a_client_that_leaves_gives_up_its_place_in_the_queue_of_a_lock() {
     let client = cluster.client(0);
     let (mut holder, mut waiter) = (Connection::open(&cluster).await, Connection::open(&cluster).await);
     let request = |lease: i64| json!({"name": base64("m"), "lease": lease});
-    holder
-        .call("/v3/lock/lock", request(client.grant(600).await))
-        .await;
-    waiter
-        .send(
-            "POST /v3/lock/lock",
-            &[],
-            &request(client.grant(600).await).to_string(),
-        )
-        .await;
+    holder.call("/v3/lock/lock", request(client.grant(600).await)).await;
+    waiter.send("POST /v3/lock/lock", &[], &request(client.grant(600).await).to_string()).await;
     let queue_has =
         async |count| (client.range(between("m/", "m0")).await.ok()?.count == count).then_some(());
     soon("the second key", || queue_has(2)).await;
@@ -75,13 +65,8 @@ async fn a_snapshot_is_a_stream_of_blobs() {
     // etcd copies its database without committing the writes that it has buffered. Hash commits them.
     let mut connection = Connection::open(&cluster).await;
     connection.call("/v3/maintenance/hash", json!({})).await;
-    let (_, body) = connection
-        .exchange("POST /v3/maintenance/snapshot", &[], "")
-        .await;
-    let file: Vec<u8> = body
-        .lines()
-        .flat_map(|line| unbase64(&json(line)["result"]["blob"]))
-        .collect();
+    let (_, body) = connection.exchange("POST /v3/maintenance/snapshot", &[], "").await;
+    let file: Vec<u8> = body.lines().flat_map(|line| unbase64(&json(line)["result"]["blob"])).collect();
     // Whole pages and a SHA-256 digest.
     assert_eq!(file.len() % 4096, 32);
     assert!(String::from_utf8_lossy(&file).contains(&"needle".repeat(100_000)));
@@ -99,21 +84,14 @@ async fn a_lock_or_a_watch_ends_with_its_client_whatever_else_that_has_sent() {
     holder.call("/v3/lock/lock", lock().await).await;
     let watchers_are = async |count| cluster[0].metric("etcd_debugging_mvcc_watcher_total").await == count;
     // An open body, one that ends within a chunk, a malformed one, and a pipelined request.
-    for rest in [
-        "",
-        "10\r\n{",
-        "zz\r\n",
-        "0\r\n\r\nGET /version HTTP/1.1\r\nHost: localhost\r\n\r\n",
-    ] {
+    for rest in ["", "10\r\n{", "zz\r\n", "0\r\n\r\nGET /version HTTP/1.1\r\nHost: localhost\r\n\r\n"] {
         let watch = json!({"create_request": {"key": base64("quiet")}});
         let mut connections = Vec::new();
         for (path, request) in [("/v3/watch", watch), ("/v3/lock/lock", lock().await)] {
             let (mut connection, body) = (Connection::open(&cluster).await, request.to_string());
             let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked");
             let length = body.len();
-            connection
-                .write(&format!("{head}\r\n\r\n{length:x}\r\n{body}\r\n{rest}"))
-                .await;
+            connection.write(&format!("{head}\r\n\r\n{length:x}\r\n{body}\r\n{rest}")).await;
             connections.push(connection);
         }
         soon("the watch and the lock's watcher", || watchers_are(2)).await;

@@ -14,14 +14,8 @@ use crate::api::harness::Cluster;
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/api/gateway/transcript.txt");
 
 /// The response headers that are compared.
-const HEADERS: [&str; 6] = [
-    "allow",
-    "content-type",
-    "location",
-    "sec-websocket-version",
-    "transfer-encoding",
-    "www-authenticate",
-];
+const HEADERS: [&str; 6] =
+    ["allow", "content-type", "location", "sec-websocket-version", "transfer-encoding", "www-authenticate"];
 /// Fields whose values differ between any two clusters.
 const ALWAYS_MASKED: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
 
@@ -29,20 +23,13 @@ const ALWAYS_MASKED: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
 async fn the_gateway_responds_as_etcd_does() {
     let transcript = std::fs::read_to_string(PATH).expect("the transcript is in the repository");
     let is_recording = std::env::var_os("KELSON_UPDATE_TRANSCRIPT").is_some();
-    assert!(
-        !(is_recording && is_kelson()),
-        "only etcd's responses may be recorded"
-    );
+    assert!(!(is_recording && is_kelson()), "only etcd's responses may be recorded");
     let cluster = Cluster::fresh(1, &["--bcrypt-cost=4"]).await;
     let (mut recorded, mut differences, mut variables) = (Vec::new(), Vec::new(), BTreeMap::new());
     for paragraph in transcript.trim_end().split("\n\n") {
         let request: Vec<&str> = paragraph.lines().filter(|line| !line.starts_with('<')).collect();
         let response = run(&cluster, &request, &mut variables).await;
-        let found = [request.join("\n")]
-            .into_iter()
-            .chain(response)
-            .collect::<Vec<_>>()
-            .join("\n");
+        let found = [request.join("\n")].into_iter().chain(response).collect::<Vec<_>>().join("\n");
         if found != paragraph {
             differences.push(format!("etcd:\n{paragraph}\nthis server:\n{found}\n"));
         }
@@ -60,19 +47,12 @@ async fn run(cluster: &Cluster, paragraph: &[&str], variables: &mut BTreeMap<Str
     let lines = |marker: &str| -> Vec<String> {
         let lines = paragraph.iter().filter_map(|line| line.strip_prefix(marker));
         let expand = |line: &str| {
-            variables
-                .iter()
-                .fold(line.to_owned(), |line, (name, value)| line.replace(name, value))
+            variables.iter().fold(line.to_owned(), |line, (name, value)| line.replace(name, value))
         };
         lines.map(expand).collect()
     };
-    let (request, headers, masked, count, saved) = (
-        lines("> "),
-        lines("+ "),
-        lines("~ ").join(" "),
-        lines("* "),
-        lines("= "),
-    );
+    let (request, headers, masked, count, saved) =
+        (lines("> "), lines("+ "), lines("~ ").join(" "), lines("* "), lines("= "));
     let ignored = lines("- ").join(" ");
     let Some(request) = request.first() else {
         return Vec::new();
@@ -81,13 +61,7 @@ async fn run(cluster: &Cluster, paragraph: &[&str], variables: &mut BTreeMap<Str
     let target = words.by_ref().take(2).collect::<Vec<_>>().join(" ");
     let headers: Vec<&str> = headers.iter().map(String::as_str).collect();
     let mut connection = Connection::open(cluster).await;
-    connection
-        .send(
-            &target,
-            &headers,
-            &words.next().unwrap_or_default().replace('⏎', "\n"),
-        )
-        .await;
+    connection.send(&target, &headers, &words.next().unwrap_or_default().replace('⏎', "\n")).await;
 
     let ignored: Vec<&str> = ignored.split(' ').collect();
     let head = connection.head().await;
@@ -107,14 +81,8 @@ async fn run(cluster: &Cluster, paragraph: &[&str], variables: &mut BTreeMap<Str
         body.extend(connection.body(&head).await.lines().map(str::to_owned));
     }
     for (name, pointer) in saved.iter().filter_map(|line| line.split_once(' ')) {
-        let value = json(&body[0])
-            .pointer(pointer)
-            .and_then(Value::as_str)
-            .map(str::to_owned);
-        variables.insert(
-            format!("${name}"),
-            value.unwrap_or_else(|| panic!("no {pointer} in {body:?}")),
-        );
+        let value = json(&body[0]).pointer(pointer).and_then(Value::as_str).map(str::to_owned);
+        variables.insert(format!("${name}"), value.unwrap_or_else(|| panic!("no {pointer} in {body:?}")));
     }
     let masked: Vec<&str> = masked.split(' ').chain(ALWAYS_MASKED).collect();
     let body = body.iter().map(|line| match serde_json::from_str(line) {
@@ -151,22 +119,18 @@ fn mask(value: Value, names: &[&str], ignored: &[&str]) -> Value {
         }
     }
     match value {
-        Value::Array(values) => values
-            .into_iter()
-            .map(|value| mask(value, names, ignored))
-            .collect(),
+        Value::Array(values) => values.into_iter().map(|value| mask(value, names, ignored)).collect(),
         Value::Object(fields) => {
-            let fields = fields
-                .into_iter()
-                .filter(|(name, _)| !ignored.contains(&name.as_str()))
-                .map(|(name, value)| {
+            let fields = fields.into_iter().filter(|(name, _)| !ignored.contains(&name.as_str())).map(
+                |(name, value)| {
                     let value = if names.contains(&name.as_str()) {
                         kind(&value)
                     } else {
                         mask(value, names, ignored)
                     };
                     (name, value)
-                });
+                },
+            );
             fields.collect::<BTreeMap<_, _>>().into_iter().collect()
         }
         other => other,

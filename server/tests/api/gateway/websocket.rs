@@ -26,18 +26,13 @@ impl Socket {
             "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
         ];
         let mut connection = Connection::open(cluster).await;
-        connection
-            .send(&format!("GET {path}"), &[&handshake, headers].concat(), "")
-            .await;
+        connection.send(&format!("GET {path}"), &[&handshake, headers].concat(), "").await;
         let head = connection.head().await;
         assert_eq!(
             (head.status, head.header("sec-websocket-accept")),
             (101, Some("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="))
         );
-        (
-            Self(WebSocketStream::from_raw_socket(connection.stream, Role::Client, None).await),
-            head,
-        )
+        (Self(WebSocketStream::from_raw_socket(connection.stream, Role::Client, None).await), head)
     }
 
     async fn send(&mut self, message: impl Into<Message>) {
@@ -60,25 +55,15 @@ impl Socket {
     async fn frames(&mut self) -> (usize, Value) {
         let (stream, mut text) = (self.0.get_mut(), Vec::new());
         for count in 1.. {
-            let [flags, length] = in_time("a frame", stream.read_u16())
-                .await
-                .expect("a header")
-                .to_be_bytes();
-            assert_eq!(
-                flags & 0x7f,
-                u8::from(count == 1),
-                "a text frame, and then continuations"
-            );
+            let [flags, length] =
+                in_time("a frame", stream.read_u16()).await.expect("a header").to_be_bytes();
+            assert_eq!(flags & 0x7f, u8::from(count == 1), "a text frame, and then continuations");
             let length = match length {
                 126 => stream.read_u16().await.expect("a length").into(),
                 127 => stream.read_u64().await.expect("a length"),
                 short => short.into(),
             };
-            stream
-                .take(length)
-                .read_to_end(&mut text)
-                .await
-                .expect("a payload");
+            stream.take(length).read_to_end(&mut text).await.expect("a payload");
             if flags & 0x80 != 0 {
                 return (count, serde_json::from_slice(&text).expect("JSON"));
             }
@@ -104,25 +89,17 @@ async fn a_watch_takes_requests_while_it_sends_events() {
     let cluster = Cluster::single().await;
     let (mut socket, head) = Socket::open(&cluster, "/v3/watch", &[]).await;
     assert_eq!(head.header("sec-websocket-protocol"), None);
-    let created = socket
-        .exchange(json!({"create_request": {"key": base64("k"), "watch_id": 7}}))
-        .await;
+    let created = socket.exchange(json!({"create_request": {"key": base64("k"), "watch_id": 7}})).await;
     assert_eq!(created["result"]["created"], true);
     cluster.client(0).put("k", "v").await;
-    assert_eq!(
-        socket.receive().await["result"]["events"][0]["kv"]["value"],
-        base64("v")
-    );
+    assert_eq!(socket.receive().await["result"]["events"][0]["kv"]["value"], base64("v"));
     socket.send(Message::Ping("p".into())).await;
     assert_eq!(socket.message().await, Message::Pong("p".into()));
     // A request may span messages, and these may be binary.
     socket.send(r#"{"cancel_request":"#).await;
     socket.send(&br#"{"watch_id":7}}"#[..]).await;
     let canceled = &socket.receive().await["result"];
-    assert_eq!(
-        (&canceled["watch_id"], &canceled["canceled"]),
-        (&json!("7"), &json!(true))
-    );
+    assert_eq!((&canceled["watch_id"], &canceled["canceled"]), (&json!("7"), &json!(true)));
 }
 
 #[tokio::test]
@@ -133,10 +110,7 @@ async fn an_invalid_later_request_ends_the_stream_with_an_error() {
     let cluster = Cluster::single().await;
     let (mut socket, _) = Socket::open(&cluster, "/v3/watch", &[]).await;
     let create = |filter| json!({"create_request": {"key": base64("k"), "filters": [filter]}});
-    assert_eq!(
-        socket.exchange(create("NODELETE")).await["result"]["created"],
-        true
-    );
+    assert_eq!(socket.exchange(create("NODELETE")).await["result"]["created"], true);
     let refusal = socket.exchange(create("NO_DELETE")).await;
     assert!(refusal["error"].to_string().contains("NO_DELETE"), "{refusal}");
 }
@@ -147,10 +121,7 @@ async fn each_keepalive_gets_its_response() {
     let lease = cluster.client(0).grant(600).await;
     let (mut socket, _) = Socket::open(&cluster, "/v3beta/lease/keepalive", &[]).await;
     for _ in 0..3 {
-        assert_eq!(
-            socket.exchange(json!({"ID": lease})).await["result"]["TTL"],
-            "600"
-        );
+        assert_eq!(socket.exchange(json!({"ID": lease})).await["result"]["TTL"], "600");
     }
 }
 
@@ -165,9 +136,7 @@ async fn a_unary_call_sends_one_message_and_closes() {
         cluster.client(0).put(key, &value).await;
     }
     let (mut socket, _) = Socket::open(&cluster, "/v3/kv/range", &[]).await;
-    let range = socket
-        .exchange(json!({"key": base64("k"), "range_end": base64("l")}))
-        .await;
+    let range = socket.exchange(json!({"key": base64("k"), "range_end": base64("l")})).await;
     assert!(unbase64(&range["kvs"][1]["value"]) == value.as_bytes());
     assert!(socket.message().await.is_close());
     let (mut socket, _) = Socket::open(&cluster, "/v3/kv/range", &[]).await;
@@ -180,10 +149,7 @@ async fn a_unary_call_sends_one_message_and_closes() {
 /// Puts `count` values of 1 MB under the prefix `k`, and returns the request for all of them.
 async fn large_values(cluster: &Cluster, count: usize) -> Value {
     for number in 0..count {
-        cluster
-            .client(0)
-            .put(&format!("k{number}"), &"v".repeat(1_000_000))
-            .await;
+        cluster.client(0).put(&format!("k{number}"), &"v".repeat(1_000_000)).await;
     }
     json!({"key": base64("k"), "range_end": base64("l")})
 }
@@ -199,16 +165,9 @@ async fn a_watchs_result_of_any_size_is_one_frame() {
     cluster.client(0).put("kk", &"v".repeat(75_000)).await;
     assert_eq!(socket.frames().await.0, 1);
     // One revision with 9.4 MB of JSON, which the gateway converts in two pieces.
-    cluster
-        .client(0)
-        .delete_request(delete_between("k", "l"))
-        .await
-        .unwrap();
+    cluster.client(0).delete_request(delete_between("k", "l")).await.unwrap();
     let (frames, result) = socket.frames().await;
-    assert_eq!(
-        (frames, result["result"]["events"].as_array().unwrap().len()),
-        (1, 8)
-    );
+    assert_eq!((frames, result["result"]["events"].as_array().unwrap().len()), (1, 8));
 }
 
 #[tokio::test]
@@ -289,10 +248,7 @@ async fn pings_whose_pongs_are_not_read_cost_no_memory() {
         let written = in_time("a write", socket.0.get_mut().write_all(&pings)).await;
         written.expect("the socket is open");
     }
-    let growth = cluster
-        .resident_bytes(0)
-        .expect("the member runs")
-        .saturating_sub(before);
+    let growth = cluster.resident_bytes(0).expect("the member runs").saturating_sub(before);
     assert!(growth < 12 << 20, "grew by {growth} bytes");
 }
 
@@ -302,26 +258,18 @@ async fn a_browser_passes_its_token_as_a_subprotocol_or_a_cookie() {
     let mut connection = Connection::open(&cluster).await;
     let root = json!({"name": "root", "password": "pw"});
     connection.call("/v3/auth/user/add", root.clone()).await;
-    connection
-        .call("/v3/auth/user/grant", json!({"user": "root", "role": "root"}))
-        .await;
+    connection.call("/v3/auth/user/grant", json!({"user": "root", "role": "root"})).await;
     connection.call("/v3/auth/enable", json!({})).await;
     let authenticated = connection.call("/v3/auth/authenticate", root).await;
     let token = authenticated["token"].as_str().expect("a token");
     for (header, protocol, is_allowed) in [
-        (
-            format!("Sec-WebSocket-Protocol: Bearer, {token}"),
-            Some("Bearer"),
-            true,
-        ),
+        (format!("Sec-WebSocket-Protocol: Bearer, {token}"), Some("Bearer"), true),
         (format!("Cookie: a=b; token={token}"), None, true),
         (format!("Cookie: mytoken={token}"), None, false),
     ] {
         let (mut socket, head) = Socket::open(&cluster, "/v3/watch", &[&header]).await;
         assert_eq!(head.header("sec-websocket-protocol"), protocol);
-        let response = socket
-            .exchange(json!({"create_request": {"key": base64("k")}}))
-            .await;
+        let response = socket.exchange(json!({"create_request": {"key": base64("k")}})).await;
         let is_watching = response["result"]["created"] == true && response["result"]["canceled"].is_null();
         assert_eq!(is_watching, is_allowed, "{header}: {response}");
     }
@@ -331,9 +279,7 @@ async fn a_browser_passes_its_token_as_a_subprotocol_or_a_cookie() {
 async fn a_clients_close_frame_is_answered() {
     let cluster = Cluster::single().await;
     let (mut socket, _) = Socket::open(&cluster, "/v3/watch", &[]).await;
-    socket
-        .exchange(json!({"create_request": {"key": base64("k")}}))
-        .await;
+    socket.exchange(json!({"create_request": {"key": base64("k")}})).await;
     socket.send(Message::Close(None)).await;
     assert!(socket.message().await.is_close());
 }

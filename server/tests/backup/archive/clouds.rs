@@ -75,10 +75,8 @@ impl Azurite {
 /// it.
 fn account_sas() -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &STANDARD.decode(ACCOUNT_KEY).expect("base64"));
-    let signature = STANDARD.encode(hmac::sign(
-        &key,
-        b"account\nrwdlac\nb\nsco\n\n2999-01-01T00:00:00Z\n\n\n2019-12-12\n",
-    ));
+    let signature = STANDARD
+        .encode(hmac::sign(&key, b"account\nrwdlac\nb\nsco\n\n2999-01-01T00:00:00Z\n\n\n2019-12-12\n"));
     let signature = String::from_iter(form_urlencoded::byte_serialize(signature.as_bytes()));
     format!("sv=2019-12-12&ss=b&srt=sco&sp=rwdlac&se=2999-01-01T00:00:00Z&sig={signature}")
 }
@@ -107,33 +105,18 @@ async fn lose_and_restore(archive: &Archive) -> String {
     archived_a_base(&members).await;
     let mut revision = 0;
     for member in &members {
-        revision = Client::of(member)
-            .await
-            .put(&member.name, b"in a segment", 0)
-            .await;
+        revision = Client::of(member).await.put(&member.name, b"in a segment", 0).await;
     }
     let expected = state(&members[0]).await.keys;
     let timeline = archive.reaches(revision).await;
     members.iter_mut().for_each(Member::kill);
     members.iter().for_each(Member::wipe);
 
-    assert!(
-        archive
-            .run("verify")
-            .expect("a sound archive")
-            .contains("damaged files: 0, gaps: 0")
-    );
-    assert!(
-        archive
-            .run("history --prefix m2")
-            .expect("a history")
-            .contains("\tm2\t")
-    );
+    assert!(archive.run("verify").expect("a sound archive").contains("damaged files: 0, gaps: 0"));
+    assert!(archive.run("history --prefix m2").expect("a history").contains("\tm2\t"));
     archive.run("export --at latest latest.db").expect("an export");
     for member in &members {
-        member
-            .restore(&kelson(), "latest.db --new-revision 1000000")
-            .expect("a restore");
+        member.restore(&kelson(), "latest.db --new-revision 1000000").expect("a restore");
     }
     archive.start(&mut members, &[]).await;
     assert_eq!(state(&members[0]).await.keys, expected);
@@ -144,9 +127,7 @@ async fn lose_and_restore(archive: &Archive) -> String {
 
 fn delete_one_of_two(archive: &Archive, timeline: &str) {
     assert_eq!(archive.json("list").len(), 2);
-    archive
-        .run(&format!("delete --force --apply --timeline {timeline}"))
-        .expect("a deletion");
+    archive.run(&format!("delete --force --apply --timeline {timeline}")).expect("a deletion");
     assert_eq!(archive.json("list").len(), 1);
 }
 
@@ -165,10 +146,7 @@ fn a_cluster_whose_disks_are_lost_comes_back_from_azurite() {
 
         archive.set(&[("AZURE_STORAGE_ACCOUNT_KEY", "d3Jvbmc=")]);
         assert!(archive.run("list").unwrap_err().contains("403"));
-        archive.set(&[
-            ("AZURE_STORAGE_ACCOUNT_KEY", ""),
-            ("AZURE_STORAGE_SAS_TOKEN", &account_sas()),
-        ]);
+        archive.set(&[("AZURE_STORAGE_ACCOUNT_KEY", ""), ("AZURE_STORAGE_SAS_TOKEN", &account_sas())]);
         archive.run("verify").unwrap();
         archive.url = "az://missing/cluster".to_owned();
         assert!(archive.run("list").unwrap_err().contains("ContainerNotFound"));

@@ -23,10 +23,7 @@ fn all_identities() -> impl Iterator<Item = Identity> {
 fn listed(archive: &Archive, case: &str) -> String {
     let said = archive.run("list").expect_err(case);
     assert!(said.starts_with("exit status: 1:"), "{case}: {said}");
-    assert!(
-        !said.contains(SECRET) && !said.contains("PRIVATE KEY"),
-        "{case}: {said}"
-    );
+    assert!(!said.contains(SECRET) && !said.contains("PRIVATE KEY"), "{case}: {said}");
     said
 }
 
@@ -66,10 +63,7 @@ fn a_variable_that_is_empty_quoted_or_ends_in_a_line_break_causes_no_panic() {
                 ]);
             }
             if identity == Identity::AzureMachine {
-                archive.set(&[(
-                    "IDENTITY_ENDPOINT",
-                    &format!("{url}/metadata/identity/oauth2/token"),
-                )]);
+                archive.set(&[("IDENTITY_ENDPOINT", &format!("{url}/metadata/identity/oauth2/token"))]);
                 archive.set(&[("AZURE_CLIENT_ID", "client")]);
             }
             assert!(listed(&archive, "as it is").contains(REACHED), "{identity:?}");
@@ -89,9 +83,7 @@ fn a_variable_that_is_empty_quoted_or_ends_in_a_line_break_causes_no_panic() {
             }
         }
         let said = |identity, name: &str, end| {
-            let case = tried
-                .iter()
-                .find(|case| (case.0, &*case.1, case.2) == (identity, name, end));
+            let case = tried.iter().find(|case| (case.0, &*case.1, case.2) == (identity, name, end));
             &case.expect(name).3
         };
         for (identity, name) in [
@@ -116,11 +108,7 @@ fn a_variable_that_is_empty_quoted_or_ends_in_a_line_break_causes_no_panic() {
             (Identity::GoogleMachine, "GCE_METADATA_HOST", None),
             (Identity::GoogleMachine, "GOOGLE_BASE_URL", None),
         ] {
-            assert!(
-                said(identity, name, end).contains(REACHED),
-                "{name}: {}",
-                said(identity, name, end)
-            );
+            assert!(said(identity, name, end).contains(REACHED), "{name}: {}", said(identity, name, end));
         }
         assert!(said(Identity::AzureSecret, "AZURE_TENANT_ID", None).contains("needs AZURE_CLIENT_ID and"));
     });
@@ -141,10 +129,7 @@ fn a_wrong_key_file_is_named_and_never_quoted() {
             (json!(key).to_string(), "is not a JSON object"),
             (key[..key.len() / 2].to_owned(), "is not a JSON object"),
             (key.replace("\\n", "\\\\n"), "is not an RSA key"),
-            (
-                with("type", "external_account"),
-                "external_account, are not supported",
-            ),
+            (with("type", "external_account"), "external_account, are not supported"),
             (with("type", "authorized_user"), "has no client_id"),
             (with("gcs_base_url", "http://a b"), "gcs_base_url"),
         ] {
@@ -223,33 +208,18 @@ fn no_output_has_a_credential_that_a_refusal_quotes() {
         let (mut member, client) = archive.single("m", &["--log-level=debug"]).await;
         let timeline = archive.reaches(1).await;
         let mut output = String::new();
-        let delete = format!(
-            "delete --force --apply --timeline {}",
-            super::text(&timeline["timeline"])
-        );
-        let deletion = if identity.provider() == Provider::Azure {
-            "comp=batch"
-        } else {
-            "DELETE "
-        };
+        let delete = format!("delete --force --apply --timeline {}", super::text(&timeline["timeline"]));
+        let deletion = if identity.provider() == Provider::Azure { "comp=batch" } else { "DELETE " };
         let mut cases = vec![
             (identity.provider().listing(), "list"),
             ("/base/", "export --at latest x.db"),
             (deletion, &delete),
         ];
-        cases.extend(
-            Identity::RENEWED
-                .contains(&identity)
-                .then_some(("/token", "list")),
-        );
+        cases.extend(Identity::RENEWED.contains(&identity).then_some(("/token", "list")));
         for (refused, command) in cases {
             bucket.store.lock().refusal = Some((refused, 403, usize::MAX));
             let said = archive.run(command).expect_err(command);
-            for cause in [
-                "Refused",
-                "cause in Details",
-                "cause in AuthenticationErrorDetail",
-            ] {
+            for cause in ["Refused", "cause in Details", "cause in AuthenticationErrorDetail"] {
                 assert!(said.contains(cause), "{identity:?}: {said}");
             }
             output += &said;
@@ -257,10 +227,7 @@ fn no_output_has_a_credential_that_a_refusal_quotes() {
         bucket.store.lock().refusal = Some(("PUT ", 403, usize::MAX));
         client.put("k", b"v", 0).await;
         eventually("a refused upload", async || {
-            get(member.endpoint(), "/status/json")
-                .await
-                .1
-                .contains("cannot upload a segment")
+            get(member.endpoint(), "/status/json").await.1.contains("cannot upload a segment")
         })
         .await;
         output += &reports(&member, &archive).await;
@@ -268,10 +235,7 @@ fn no_output_has_a_credential_that_a_refusal_quotes() {
         let store = bucket.store.lock();
         for secret in store.identities.quoted.iter().map(String::as_str).chain([SECRET]) {
             // The text of an error is cut, so the beginning of a long token must not be there either.
-            assert!(
-                !output.contains(&secret[..secret.len().min(40)]),
-                "{identity:?}: {secret} in {output}"
-            );
+            assert!(!output.contains(&secret[..secret.len().min(40)]), "{identity:?}: {secret} in {output}");
         }
     };
     for provider in [Provider::Azure, Provider::Google] {
@@ -311,25 +275,15 @@ fn a_metadata_service_is_asked_directly_and_the_bucket_through_the_proxy() {
             if is_in_pod {
                 std::fs::write(scratch.path().join("token"), "proof").unwrap();
                 archive.set(&[
-                    (
-                        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-                        &format!("http://{}/pod/token", bucket.address),
-                    ),
+                    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &format!("http://{}/pod/token", bucket.address)),
                     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token"),
                 ]);
             }
             let said = listed(&archive, variable);
-            assert!(
-                bucket.store.lock().identities.requests > 0,
-                "{provider:?} {variable}: {said}"
-            );
+            assert!(bucket.store.lock().identities.requests > 0, "{provider:?} {variable}: {said}");
             // The mock issues no credentials of AWS, so that client never gets to the bucket.
             let has_used_proxy = proxy.store.lock().refusal != Some(("", 403, usize::MAX));
-            assert_eq!(
-                has_used_proxy,
-                provider != Provider::S3,
-                "{provider:?} {variable}: {said}"
-            );
+            assert_eq!(has_used_proxy, provider != Provider::S3, "{provider:?} {variable}: {said}");
         }
     });
 }
@@ -347,11 +301,7 @@ fn only_the_metadata_service_of_azure_is_asked_again_after_404_and_410() {
             let (bucket, archive) = identity.start(scratch.path());
             bucket.store.lock().refusal = Some(("/token", status, 2));
             let said = listed(&archive, "an update");
-            assert_eq!(
-                said.contains(REACHED),
-                is_retried,
-                "{identity:?} {status}: {said}"
-            );
+            assert_eq!(said.contains(REACHED), is_retried, "{identity:?} {status}: {said}");
         }
     });
 }
@@ -363,17 +313,11 @@ fn credentials_of_azure_that_are_not_read_are_named_in_the_log_and_in_the_refusa
         let (bucket, mut archive) = Identity::AzureMachine.start(scratch.path());
         bucket.store.lock().refusal = Some(("/token", 400, usize::MAX));
         assert!(!listed(&archive, "without them").contains("is ignored"));
-        let names = [
-            "AZURE_STORAGE_KEY",
-            "AZURE_STORAGE_CONNECTION_STRING",
-            "AZURE_CLIENT_CERTIFICATE_PATH",
-        ];
+        let names = ["AZURE_STORAGE_KEY", "AZURE_STORAGE_CONNECTION_STRING", "AZURE_CLIENT_CERTIFICATE_PATH"];
         archive.set(&names.map(|name| (name, SECRET)));
         let names_all = |text: &str| {
             let line = text.lines().last().unwrap_or_default();
-            names
-                .iter()
-                .all(|name| line.contains(&format!("{name} is ignored")))
+            names.iter().all(|name| line.contains(&format!("{name} is ignored")))
         };
         assert!(names_all(&listed(&archive, "a refusal")));
 

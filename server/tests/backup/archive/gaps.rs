@@ -23,18 +23,9 @@ async fn a_forced_survivor_leaves_no_gap() {
     archive.reaches(last).await;
     members[2].stop().await;
     archive.start(&mut members[2..], &["--force-new-cluster"]).await;
-    archive
-        .reaches(Client::of(&members[2]).await.put("after", b"v", 0).await)
-        .await;
+    archive.reaches(Client::of(&members[2]).await.put("after", b"v", 0).await).await;
     eventually("a sound archive", async || archive.run("verify").ok()).await;
-    assert_eq!(
-        archive
-            .run("history --prefix acknowledged")
-            .unwrap()
-            .lines()
-            .count(),
-        1
-    );
+    assert_eq!(archive.run("history --prefix acknowledged").unwrap().lines().count(), 1);
     let restored = archive.restored("r", "--at latest").await;
     assert!(restored.client().get("after").await.is_some());
 }
@@ -56,11 +47,7 @@ async fn an_accepted_gap_hides_no_other() {
     let segments = archive.files("/log/");
     // The first segments belong to the base.
     fs::remove_file(&segments[segments.len() - 5]).unwrap();
-    let output = archive
-        .kelson()
-        .args(["archive", "verify", &archive.url])
-        .output()
-        .unwrap();
+    let output = archive.kelson().args(["archive", "verify", &archive.url]).output().unwrap();
     assert!(!output.status.success());
     let advice = String::from_utf8(output.stdout).unwrap();
     let (_, rest) = advice.split_once("accept it with ").expect(&advice);

@@ -13,13 +13,8 @@ use crate::backup::tools::kelson;
 /// Runs `script` in `directory`, with `kelson` as a command and without this process's variables.
 fn run(directory: &Path, script: &str) -> Result<String, String> {
     let mut shell = command_in(Path::new("sh"), directory);
-    shell
-        .env_clear()
-        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    let script = format!(
-        "umask 0; kelson() {{ '{}' \"$@\"; }}\n{script}",
-        kelson().display()
-    );
+    shell.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    let script = format!("umask 0; kelson() {{ '{}' \"$@\"; }}\n{script}", kelson().display());
     outcome(shell.args(["-ec", &script]))
 }
 
@@ -27,21 +22,11 @@ fn run(directory: &Path, script: &str) -> Result<String, String> {
 fn azures_lasting_credentials_take_the_place_of_earlier_ones() {
     let scratch = tempfile::tempdir().unwrap();
     let init = |variables: &str, members: &str| {
-        run(
-            scratch.path(),
-            &format!("{variables} kelson init c {members} --archive-url az://b/p"),
-        )
+        run(scratch.path(), &format!("{variables} kelson init c {members} --archive-url az://b/p"))
     };
-    assert!(
-        init("", "m1=a")
-            .unwrap_err()
-            .contains("needs AZURE_STORAGE_ACCOUNT_NAME")
-    );
+    assert!(init("", "m1=a").unwrap_err().contains("needs AZURE_STORAGE_ACCOUNT_NAME"));
     let copied = |file: &str| {
-        run(
-            scratch.path(),
-            &format!("cd c; set -a; . ./{file}; env | grep -E '^(AZURE|AWS)' | sort | xargs"),
-        )
+        run(scratch.path(), &format!("cd c; set -a; . ./{file}; env | grep -E '^(AZURE|AWS)' | sort | xargs"))
     };
     for (variables, members, expected) in [
         (
@@ -61,10 +46,7 @@ fn azures_lasting_credentials_take_the_place_of_earlier_ones() {
         ),
     ] {
         init(&format!("AZURE_STORAGE_ACCOUNT_NAME=n {variables}"), members).unwrap();
-        assert_eq!(
-            ["cluster.env", "m1/kelson.env"].map(|file| copied(file).unwrap()),
-            [expected; 2]
-        );
+        assert_eq!(["cluster.env", "m1/kelson.env"].map(|file| copied(file).unwrap()), [expected; 2]);
     }
 }
 
@@ -79,11 +61,7 @@ fn googles_key_reaches_each_member_and_a_login_none() {
         )
     };
     assert!(init("{", "m1=a").unwrap_err().contains("is not a JSON object"));
-    assert!(
-        init(&login().to_string(), "m1=a m2=b")
-            .unwrap()
-            .contains("no persistent credentials")
-    );
+    assert!(init(&login().to_string(), "m1=a m2=b").unwrap().contains("no persistent credentials"));
     run(scratch.path(), "! grep -r -e GOOGLE -e refresh_token c").unwrap();
 
     let (old, new) = (service_account().to_string(), format!("{:#}", service_account()));

@@ -27,9 +27,7 @@ async fn the_manual_of_the_archive() {
         outcome(&mut shell)
     };
     let recipient = run("Turn it on 1", &[]).unwrap();
-    let (mut member, client) = archive
-        .single("m", &["--archive-recipient", recipient.trim()])
-        .await;
+    let (mut member, client) = archive.single("m", &["--archive-recipient", recipient.trim()]).await;
     client.fill(1).await;
     crate::backup::auth::etcdctl(&member, "user add app:s3cret").unwrap();
     client.put("/registry/namespaces/shop", b"active", 0).await;
@@ -37,11 +35,7 @@ async fn the_manual_of_the_archive() {
     let deleted = client.delete_prefix("/registry/").await;
     let after = client.state().await;
     let timeline = archive.reaches(deleted).await;
-    assert!(
-        run("See what can be restored 1", &[])
-            .unwrap()
-            .contains(&format!("revisions 1 to {deleted}"))
-    );
+    assert!(run("See what can be restored 1", &[]).unwrap().contains(&format!("revisions 1 to {deleted}")));
     assert!(
         run("Find out who changed a key 1", &[])
             .unwrap()
@@ -54,38 +48,21 @@ async fn the_manual_of_the_archive() {
     control.start(&etcd("etcd"), &[]);
     control.ready().await;
     let restored = Client::of(&control).await.state().await;
-    assert_eq!(
-        (restored.revision, restored.keys, restored.leases),
-        (deleted, after.keys, after.leases)
-    );
-    assert_eq!(
-        crate::backup::auth::etcdctl(&control, "user list").unwrap(),
-        "app\n"
-    );
+    assert_eq!((restored.revision, restored.keys, restored.leases), (deleted, after.keys, after.leases));
+    assert_eq!(crate::backup::auth::etcdctl(&control, "user list").unwrap(), "app\n");
 
-    run(
-        "Read a backup without Kelson 1",
-        &[("BASE", archive.files("/base/")[0].to_str().unwrap())],
-    )
-    .unwrap();
+    run("Read a backup without Kelson 1", &[("BASE", archive.files("/base/")[0].to_str().unwrap())]).unwrap();
     control.kill();
     control.wipe();
     control.restore(&etcdutl(), "base.db").unwrap();
 
     member.stop().await;
-    assert!(
-        run("Verify the archive 1", &[])
-            .unwrap()
-            .contains("damaged files: 0, gaps: 0")
-    );
+    assert!(run("Verify the archive 1", &[]).unwrap().contains("damaged files: 0, gaps: 0"));
     // It was written to just now.
     assert!(
-        run(
-            "Delete old timelines 1",
-            &[("TIMELINE", text(&timeline["timeline"]))]
-        )
-        .unwrap_err()
-        .contains("--force deletes it anyway")
+        run("Delete old timelines 1", &[("TIMELINE", text(&timeline["timeline"]))])
+            .unwrap_err()
+            .contains("--force deletes it anyway")
     );
     page.assert_all_used();
 }

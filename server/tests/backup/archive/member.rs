@@ -43,21 +43,10 @@ async fn a_graceful_restart_leaves_no_gap_and_a_crash_is_followed_by_a_base() {
     archive.start(std::slice::from_mut(&mut member), &[]).await;
     member.logs("the archive has a gap").await;
     let after = archive.reaches(last).await;
-    assert_eq!(
-        (&after["timeline"], after["gaps"].as_u64()),
-        (&timeline["timeline"], Some(1))
-    );
+    assert_eq!((&after["timeline"], after["gaps"].as_u64()), (&timeline["timeline"], Some(1)));
     assert_eq!(member.metric("kelson_archive_gaps_total").await, 1);
-    assert!(
-        archive
-            .run(&format!("export --revision {lost} x.db"))
-            .unwrap_err()
-            .contains("are missing")
-    );
-    assert_eq!(
-        state(&archive.restored("r", "--at latest").await).await.keys,
-        state(&member).await.keys
-    );
+    assert!(archive.run(&format!("export --revision {lost} x.db")).unwrap_err().contains("are missing"));
+    assert_eq!(state(&archive.restored("r", "--at latest").await).await.keys, state(&member).await.keys);
 }
 
 #[tokio::test]
@@ -70,10 +59,7 @@ async fn a_graceful_stop_archives_all_also_right_after_a_start_and_while_leases_
         let client = Client::of(&members[0]).await;
         for id in 1..=leases {
             let mut service = LeaseClient::new(client.0.clone());
-            service
-                .lease_grant(LeaseGrantRequest { id, ttl: 2 })
-                .await
-                .unwrap();
+            service.lease_grant(LeaseGrantRequest { id, ttl: 2 }).await.unwrap();
             tokio::time::sleep(std::time::Duration::from_millis(30)).await;
         }
         let revision = client.put("k", b"v", 0).await;
@@ -81,10 +67,7 @@ async fn a_graceful_stop_archives_all_also_right_after_a_start_and_while_leases_
         let [timeline] = &archive.json("list")[..] else {
             panic!("one timeline");
         };
-        assert_eq!(
-            [&timeline["gaps"], &timeline["ranges"][0]["to_revision"]],
-            [0, revision]
-        );
+        assert_eq!([&timeline["gaps"], &timeline["ranges"][0]["to_revision"]], [0, revision]);
     }
     archive.run("verify").unwrap();
 }
@@ -92,10 +75,7 @@ async fn a_graceful_stop_archives_all_also_right_after_a_start_and_while_leases_
 #[tokio::test]
 async fn a_directory_that_fails_costs_no_write_and_no_change() {
     let scratch = tempfile::tempdir().unwrap();
-    let (archive, path) = (
-        Archive::in_directory(scratch.path()),
-        scratch.path().join("archive"),
-    );
+    let (archive, path) = (Archive::in_directory(scratch.path()), scratch.path().join("archive"));
     let (member, client) = archive.single("m", &[]).await;
     archive.reaches(1).await;
     fs::rename(&path, path.with_extension("away")).unwrap();
@@ -103,10 +83,7 @@ async fn a_directory_that_fails_costs_no_write_and_no_change() {
     client.fill(4).await;
     member.logs("cannot use the archive").await;
     assert!(member.metric("kelson_archive_failures_total").await > 0);
-    eventually("a queued segment", async || {
-        member.metric("kelson_archive_queue_bytes").await > 0
-    })
-    .await;
+    eventually("a queued segment", async || member.metric("kelson_archive_queue_bytes").await > 0).await;
     let last = client.put("k", b"v", 0).await;
     fs::remove_file(&path).unwrap();
     fs::rename(path.with_extension("away"), &path).unwrap();
@@ -132,17 +109,11 @@ async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
     let (mut member, client) = archive.single("m", &flags).await;
     let revision = client.put("k", b"v", 0).await;
     archive.reaches(revision).await;
-    eventually("four backups", async || {
-        member.log().matches("saved a scheduled backup").count() > 3
-    })
-    .await;
+    eventually("four backups", async || member.log().matches("saved a scheduled backup").count() > 3).await;
     member.stop().await;
-    let backups = tree(&scratch.path().join("backups"))
-        .into_keys()
-        .filter(|name| name.extension().unwrap() != "part");
-    let backups: Vec<_> = backups
-        .map(|name| scratch.path().join("backups").join(name))
-        .collect();
+    let backups =
+        tree(&scratch.path().join("backups")).into_keys().filter(|name| name.extension().unwrap() != "part");
+    let backups: Vec<_> = backups.map(|name| scratch.path().join("backups").join(name)).collect();
     assert!(backups.len() <= 3 && key != other);
     for path in archive.files("").iter().chain(&backups) {
         assert!(
@@ -157,17 +128,10 @@ async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
             &format!("snapshot status {} {flags}", backups.last().unwrap().display()),
         )
     };
-    assert!(
-        status("--identity key")
-            .unwrap()
-            .contains(&format!(", {revision}, 1, "))
-    );
+    assert!(status("--identity key").unwrap().contains(&format!(", {revision}, 1, ")));
     archive.run("export --at latest --identity key x.db").unwrap();
-    let verified = archive
-        .kelson()
-        .args(["archive", "verify", &archive.url, "--identity=other"])
-        .output()
-        .unwrap();
+    let verified =
+        archive.kelson().args(["archive", "verify", &archive.url, "--identity=other"]).output().unwrap();
     let report = String::from_utf8_lossy(&verified.stdout);
     assert!(
         !verified.status.success()
@@ -176,23 +140,12 @@ async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
         "{report}"
     );
     let secret = fs::read_to_string(scratch.path().join("key")).unwrap();
-    assert!(
-        !archive
-            .run(&format!("verify --identity {secret}"))
-            .unwrap_err()
-            .contains(&secret)
-    );
-    for (flags, error) in [
-        ("", "name a file with its private key"),
-        ("--identity other", "no key of --identity decrypts it"),
-    ] {
+    assert!(!archive.run(&format!("verify --identity {secret}")).unwrap_err().contains(&secret));
+    for (flags, error) in
+        [("", "name a file with its private key"), ("--identity other", "no key of --identity decrypts it")]
+    {
         assert!(status(flags).unwrap_err().contains(error));
-        assert!(
-            archive
-                .run(&format!("export --at latest {flags} y.db"))
-                .unwrap_err()
-                .contains(error)
-        );
+        assert!(archive.run(&format!("export --at latest {flags} y.db")).unwrap_err().contains(error));
     }
 }
 
@@ -202,10 +155,7 @@ async fn the_timeline_continues_through_a_downgrade() {
     let archive = Archive::in_directory(scratch.path());
     let (member, client) = archive.single("m", &[]).await;
     let downgrade = async |action: DowngradeAction| {
-        let request = DowngradeRequest {
-            action: action.into(),
-            version: "3.6".to_owned(),
-        };
+        let request = DowngradeRequest { action: action.into(), version: "3.6".to_owned() };
         client.maintenance().downgrade(request).await.unwrap();
     };
     archive.reaches(1).await;
@@ -223,27 +173,14 @@ async fn wrong_flags_are_refused_without_their_secrets() {
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster::<1>(scratch.path(), "m");
     for (flags, error) in [
-        (
-            "--archive-url=s3://key:hunter2@bucket",
-            "it cannot have credentials",
-        ),
-        (
-            "--archive-url=file:///a --archive-recipient=AGE-SECRET-KEY-hunter2",
-            "not a public key of age",
-        ),
-        (
-            "--archive-url=file:///a --archive-retention=7",
-            "expected a duration",
-        ),
+        ("--archive-url=s3://key:hunter2@bucket", "it cannot have credentials"),
+        ("--archive-url=file:///a --archive-recipient=AGE-SECRET-KEY-hunter2", "not a public key of age"),
+        ("--archive-url=file:///a --archive-retention=7", "expected a duration"),
         ("--archive-retention=1d", "needs --archive-url"),
     ] {
         member.start(&kelson(), &Vec::from_iter(flags.split(' ')));
         assert_eq!(member.ended().await.code(), Some(1));
-        assert!(
-            member.log().contains(error) && !member.log().contains("hunter2"),
-            "{}",
-            member.log()
-        );
+        assert!(member.log().contains(error) && !member.log().contains("hunter2"), "{}", member.log());
     }
 }
 
@@ -251,16 +188,12 @@ async fn wrong_flags_are_refused_without_their_secrets() {
 #[ignore = "waits for the listing of the archive, once a minute; .ci/run release runs it"]
 async fn an_older_disk_leaves_alone_an_archive_that_is_mounted_late() {
     let scratch = tempfile::tempdir().unwrap();
-    let (archive, path) = (Archive::in_directory(scratch.path()), |name| {
-        scratch.path().join(name)
-    });
+    let (archive, path) = (Archive::in_directory(scratch.path()), |name| scratch.path().join(name));
     let (mut member, _) = archive.single("m", &[]).await;
     member.stop().await;
     copy(&member.data_dir, &path("older"));
     archive.start(std::slice::from_mut(&mut member), &[]).await;
-    archive
-        .reaches(Client::of(&member).await.put("k", b"original", 0).await)
-        .await;
+    archive.reaches(Client::of(&member).await.put("k", b"original", 0).await).await;
     member.stop().await;
 
     fs::rename(path("archive"), path("volume")).unwrap();
@@ -281,9 +214,7 @@ async fn an_older_disk_leaves_alone_an_archive_that_is_mounted_late() {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(120), noticed)
-        .await
-        .expect("another timeline");
+    tokio::time::timeout(std::time::Duration::from_secs(120), noticed).await.expect("another timeline");
 }
 
 fn recipient_flag() -> String {
@@ -312,9 +243,7 @@ async fn a_member_without_a_recipient_warns_and_writes_no_plaintext() {
     archive.start(&mut members[2..], &[]).await;
     members[2].logs("to stop encrypting").await;
     move_leader(&archive, &members, "m2");
-    archive
-        .reaches(members[2].client().put("k", "secret").await)
-        .await;
+    archive.reaches(members[2].client().put("k", "secret").await).await;
     assert!(!has_plaintext(&archive));
 }
 
@@ -333,9 +262,7 @@ async fn a_member_that_has_listed_the_empty_timeline_writes_no_plaintext() {
             continue;
         }
         move_leader(&archive, &members, "m2");
-        archive
-            .reaches(members[2].client().put("k", "secret").await)
-            .await;
+        archive.reaches(members[2].client().put("k", "secret").await).await;
         return assert!(!has_plaintext(&archive));
     }
 }

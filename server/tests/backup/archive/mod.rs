@@ -33,17 +33,8 @@ use crate::backup::tools::kelson;
 
 /// How the names of the variables begin, in upper case, that could lead a test to a real bucket, identity or
 /// proxy.
-const FOREIGN_VARIABLES: [&str; 9] = [
-    "AWS_",
-    "AZURE_",
-    "GCE_",
-    "GOOGLE_",
-    "IDENTITY_",
-    "ALL_PROXY",
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "NO_PROXY",
-];
+const FOREIGN_VARIABLES: [&str; 9] =
+    ["AWS_", "AZURE_", "GCE_", "GOOGLE_", "IDENTITY_", "ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
 
 /// An archive, and how to reach it.
 struct Archive {
@@ -76,18 +67,13 @@ impl Archive {
 
     /// Sets variables for the members and commands that start from now on.
     fn set(&mut self, variables: &[(&str, &str)]) {
-        let owned = variables
-            .iter()
-            .map(|(name, value)| (name.to_string(), value.to_string()));
+        let owned = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
         self.variables.extend(owned);
     }
 
     /// Returns all that `kelson doctor` prints about `member`, whatever it finds.
     fn doctor(&self, member: &Member) -> String {
-        let output = self
-            .kelson()
-            .args(["doctor", "--endpoints", &member.client_url])
-            .output();
+        let output = self.kelson().args(["doctor", "--endpoints", &member.client_url]).output();
         let output = output.expect("it starts");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
@@ -115,19 +101,12 @@ impl Archive {
     /// Runs `kelson archive` with the first word of `line`, the URL and the other words.
     fn run(&self, line: &str) -> Result<String, String> {
         let (subcommand, flags) = line.split_once(' ').unwrap_or((line, ""));
-        outcome(
-            self.kelson()
-                .args(["archive", subcommand, &self.url])
-                .args(flags.split_whitespace()),
-        )
+        outcome(self.kelson().args(["archive", subcommand, &self.url]).args(flags.split_whitespace()))
     }
 
     fn json(&self, line: &str) -> Vec<Value> {
         let lines = self.run(&format!("{line} -w json")).unwrap_or_default();
-        lines
-            .lines()
-            .map(|line| serde_json::from_str(line).expect(line))
-            .collect()
+        lines.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
     }
 
     /// Waits until the newest timeline can be restored up to `revision`, and returns its line of `list`.
@@ -135,9 +114,7 @@ impl Archive {
         let has = |timeline: &Value| timeline["ranges"].as_array()?.last()?["to_revision"].as_i64();
         eventually(&format!("revision {revision} in the archive"), async || {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-            self.json("list")
-                .pop()
-                .filter(|timeline| has(timeline) >= Some(revision))
+            self.json("list").pop().filter(|timeline| has(timeline) >= Some(revision))
         })
         .await
     }
@@ -145,22 +122,16 @@ impl Archive {
     /// Returns the files of an archive in a directory whose path has `part`, in order.
     fn files(&self, part: &str) -> Vec<PathBuf> {
         let root = self.scratch.join("archive");
-        let files = crate::backup::tools::tree(&root)
-            .into_iter()
-            .filter(|(_, checksum)| checksum.is_some());
+        let files = crate::backup::tools::tree(&root).into_iter().filter(|(_, checksum)| checksum.is_some());
         let paths = files.map(|(path, _)| root.join(path));
-        paths
-            .filter(|path| path.to_string_lossy().contains(part))
-            .collect()
+        paths.filter(|path| path.to_string_lossy().contains(part)).collect()
     }
 
     /// Exports the moment that `flags` select, and starts a member named `name` on the result.
     async fn restored(&self, name: &str, flags: &str) -> Member {
         self.run(&format!("export {flags} {name}.db")).expect(flags);
         let [mut member] = cluster::<1>(&self.scratch, name);
-        member
-            .restore_unchanged(&kelson(), &format!("{name}.db"))
-            .expect("a restore");
+        member.restore_unchanged(&kelson(), &format!("{name}.db")).expect("a restore");
         member.start(&kelson(), &[]);
         member.ready().await;
         member

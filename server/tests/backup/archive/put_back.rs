@@ -61,10 +61,7 @@ async fn an_object_that_a_base_has_as_marked_is_not_listed_as_marked_again() {
     let marked = client.put("/late", &protobuf("late", true), 0).await;
     archive.reaches(marked).await;
     let listed = archive.run("history --deletions").unwrap();
-    assert!(
-        listed.lines().count() == 1 && listed.contains(&format!("{marked}\tUPDATE\t/late")),
-        "{listed}"
-    );
+    assert!(listed.lines().count() == 1 && listed.contains(&format!("{marked}\tUPDATE\t/late")), "{listed}");
 }
 
 #[tokio::test]
@@ -72,79 +69,37 @@ async fn only_the_selected_keys_come_back_and_a_repetition_changes_nothing() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = Archive::in_directory(scratch.path());
     // Lower than the limits that the command assumes.
-    let (member, client) = archive
-        .single("m", &["--max-txn-ops=20", "--max-request-bytes=300000"])
-        .await;
-    LeaseClient::new(client.0.clone())
-        .lease_grant(LeaseGrantRequest { id: 7, ttl: 600 })
-        .await
-        .unwrap();
+    let (member, client) = archive.single("m", &["--max-txn-ops=20", "--max-request-bytes=300000"]).await;
+    LeaseClient::new(client.0.clone()).lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
     client.put("/registry/namespaces/shop", b"active", 0).await;
     client.put("/registry/events/shop/e", b"", 7).await;
-    client
-        .put("/registry/secrets/shop/s", b"k8s:enc:aescbc:v1:old:...", 0)
-        .await;
+    client.put("/registry/secrets/shop/s", b"k8s:enc:aescbc:v1:old:...", 0).await;
     client.put("/registry/pods/other/p", b"old", 0).await;
     let mut revision = 0;
     for number in 0..150 {
         revision = client
-            .put(
-                &format!("/registry/pods/shop/{number}"),
-                &vec![1; if number < 4 { 200_000 } else { 9 }],
-                0,
-            )
+            .put(&format!("/registry/pods/shop/{number}"), &vec![1; if number < 4 { 200_000 } else { 9 }], 0)
             .await;
     }
-    let terminating = client
-        .put("/registry/namespaces/shop", b"\x0a\x0bTerminating", 0)
-        .await;
+    let terminating = client.put("/registry/namespaces/shop", b"\x0a\x0bTerminating", 0).await;
     for resource in ["pods", "events", "secrets"] {
         client.delete_prefix(&format!("/registry/{resource}/")).await;
     }
-    let deleted = client
-        .put("/registry/secrets/other/s", b"k8s:enc:aescbc:v1:new:...", 0)
-        .await;
+    let deleted = client.put("/registry/secrets/other/s", b"k8s:enc:aescbc:v1:new:...", 0).await;
     archive.reaches(deleted).await;
 
     let put_back = |revision, flags: &str| {
-        archive.run(&format!(
-            "put-back --endpoints {} --revision {revision} {flags}",
-            member.client_url
-        ))
+        archive.run(&format!("put-back --endpoints {} --revision {revision} {flags}", member.client_url))
     };
     for (revision, flags, error) in [
-        (
-            revision,
-            "--namespace shop --apply",
-            "keys that exist with other values: 1",
-        ),
-        (
-            revision,
-            "--namespace shop --apply --replace",
-            "is encrypted with k8s:enc:aescbc:v1:old:",
-        ),
-        (
-            revision,
-            "--namespace shop --apply --replace",
-            "stop kube-controller-manager",
-        ),
-        (
-            revision,
-            "--namespace shop --apply --replace",
-            "keys with a lease are skipped",
-        ),
-        (
-            revision,
-            "--namespace other --apply",
-            "does not have that namespace",
-        ),
+        (revision, "--namespace shop --apply", "keys that exist with other values: 1"),
+        (revision, "--namespace shop --apply --replace", "is encrypted with k8s:enc:aescbc:v1:old:"),
+        (revision, "--namespace shop --apply --replace", "stop kube-controller-manager"),
+        (revision, "--namespace shop --apply --replace", "keys with a lease are skipped"),
+        (revision, "--namespace other --apply", "does not have that namespace"),
         (revision, "--prefix /nothing --apply", "does not have any key"),
         (revision, "--prefix= --apply", "not empty"),
-        (
-            revision,
-            "--namespace shop --apply --skip-existing",
-            "would stay terminating",
-        ),
+        (revision, "--namespace shop --apply --skip-existing", "would stay terminating"),
         (terminating, "--namespace shop --apply", "would stay terminating"),
     ] {
         let refusal = put_back(revision, flags).unwrap_err();
@@ -157,9 +112,7 @@ async fn only_the_selected_keys_come_back_and_a_repetition_changes_nothing() {
     );
     assert_eq!(client.state().await.revision, deleted);
 
-    client
-        .put("/registry/secrets/other/t", b"k8s:enc:aescbc:v1:old:...", 0)
-        .await;
+    client.put("/registry/secrets/other/t", b"k8s:enc:aescbc:v1:old:...", 0).await;
     let done = put_back(revision, "--namespace shop --replace --apply").unwrap();
     assert!(
         done.ends_with(
@@ -180,11 +133,7 @@ async fn only_the_selected_keys_come_back_and_a_repetition_changes_nothing() {
             .contains("was terminating then")
     );
     assert_eq!(client.state().await, restored);
-    assert!(
-        put_back(revision, "--prefix /registry/pods/other/ --apply")
-            .unwrap()
-            .contains("created 1 keys")
-    );
+    assert!(put_back(revision, "--prefix /registry/pods/other/ --apply").unwrap().contains("created 1 keys"));
 }
 
 #[tokio::test]
@@ -217,15 +166,9 @@ async fn a_value_that_the_apiserver_may_not_read_or_a_check_that_cannot_be_made_
     }
     archive.reaches(revision).await;
     for (flags, refusal) in [
-        (
-            "--prefix /registry/secrets/a/",
-            Some("are encrypted, and an archived one is not"),
-        ),
+        ("--prefix /registry/secrets/a/", Some("are encrypted, and an archived one is not")),
         ("--namespace hidden", Some("in the archive cannot be read")),
-        (
-            "--prefix /elsewhere/",
-            Some("give kube-apiserver's --etcd-prefix"),
-        ),
+        ("--prefix /elsewhere/", Some("give kube-apiserver's --etcd-prefix")),
         ("--prefix /elsewhere/ --etcd-prefix /elsewhere", None),
         ("--prefix /registry/configmaps/a/", None),
         ("--prefix /registry/pods/a/", None),
@@ -235,17 +178,9 @@ async fn a_value_that_the_apiserver_may_not_read_or_a_check_that_cannot_be_made_
     ] {
         let before = client.state().await.revision;
         let endpoint = &member.client_url;
-        let result = archive.run(&format!(
-            "put-back --endpoints {endpoint} --revision {revision} --apply {flags}"
-        ));
-        assert_eq!(
-            client.state().await.revision > before,
-            refusal.is_none(),
-            "{flags}: {result:?}"
-        );
-        assert!(
-            result.err().unwrap_or_default().contains(refusal.unwrap_or("")),
-            "{flags}"
-        );
+        let result =
+            archive.run(&format!("put-back --endpoints {endpoint} --revision {revision} --apply {flags}"));
+        assert_eq!(client.state().await.revision > before, refusal.is_none(), "{flags}: {result:?}");
+        assert!(result.err().unwrap_or_default().contains(refusal.unwrap_or("")), "{flags}");
     }
 }

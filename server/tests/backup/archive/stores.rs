@@ -14,23 +14,15 @@ use crate::backup::member::cluster;
 on_each_provider!(a_self_signed_certificate_is_trusted_once_a_variable_names_it);
 async fn a_self_signed_certificate_is_trusted_once_a_variable_names_it(provider: Provider) {
     let scratch = tempfile::tempdir().unwrap();
-    let (bucket, directory) = (
-        Bucket::start_with_tls(provider),
-        scratch.path().join("certificates"),
-    );
+    let (bucket, directory) = (Bucket::start_with_tls(provider), scratch.path().join("certificates"));
     std::fs::create_dir(&directory).unwrap();
     let file = directory.join("store.pem");
     std::fs::write(&file, &bucket.certificate).unwrap();
     let untrusted = bucket.archive(scratch.path()).run("list").unwrap_err();
-    assert!(
-        untrusted.contains("certificate") && !untrusted.contains("trying again"),
-        "{untrusted}"
-    );
-    for (name, path) in [
-        (&*provider.variable("CA_BUNDLE"), &file),
-        ("SSL_CERT_FILE", &file),
-        ("SSL_CERT_DIR", &directory),
-    ] {
+    assert!(untrusted.contains("certificate") && !untrusted.contains("trying again"), "{untrusted}");
+    for (name, path) in
+        [(&*provider.variable("CA_BUNDLE"), &file), ("SSL_CERT_FILE", &file), ("SSL_CERT_DIR", &directory)]
+    {
         let mut archive = bucket.archive(scratch.path());
         archive.set(&[(name, &path.display().to_string())]);
         let listed = archive.run("list").unwrap_err();
@@ -52,19 +44,13 @@ async fn a_transfer_outlasts_the_time_limit_and_resumes_where_it_broke(provider:
     let expected = state(&member).await.keys;
     member.stop().await;
     assert!(!member.log().contains("not in the archive"));
-    assert_eq!(
-        state(&archive.restored("slow", "--at latest").await).await.keys,
-        expected
-    );
+    assert_eq!(state(&archive.restored("slow", "--at latest").await).await.keys, expected);
 
     {
         let store = &mut *bucket.store.lock();
         (store.step_time, store.breaks_after, store.bytes_sent) = (Duration::ZERO, Some(BYTES / 4), 0);
     }
-    assert_eq!(
-        state(&archive.restored("broken", "--at latest").await).await.keys,
-        expected
-    );
+    assert_eq!(state(&archive.restored("broken", "--at latest").await).await.keys, expected);
     assert!(bucket.store.lock().bytes_sent < 2 * BYTES);
 }
 
@@ -73,24 +59,15 @@ async fn a_tool_says_that_it_retries_and_gives_up_at_once_when_it_is_denied(prov
     let (scratch, bucket) = (tempfile::tempdir().unwrap(), Bucket::start(provider));
     let archive = bucket.archive(scratch.path());
     archive.single("m", &[]).await.0.stop().await;
-    for (refused, status, succeeds) in [
-        (provider.listing(), 503, true),
-        ("/base/", 429, true),
-        ("/base/", 403, false),
-    ] {
+    for (refused, status, succeeds) in
+        [(provider.listing(), 503, true), ("/base/", 429, true), ("/base/", 403, false)]
+    {
         bucket.store.lock().refusal = Some((refused, status, 4));
         let file = format!("{status}.db");
         let mut export = archive.kelson();
-        let output = export
-            .args(["archive", "export", &archive.url, "--at=latest", &file])
-            .output()
-            .unwrap();
+        let output = export.args(["archive", "export", &archive.url, "--at=latest", &file]).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(
-            (output.status.success(), said.contains("trying again")),
-            (succeeds, succeeds),
-            "{said}"
-        );
+        assert_eq!((output.status.success(), said.contains("trying again")), (succeeds, succeeds), "{said}");
     }
 }
 
@@ -108,10 +85,7 @@ async fn a_member_repeats_an_upload_that_has_failed_and_takes_the_librarys_durat
     for refusal in [("PUT ", 403, 2), (" /bucket/", 302, 8)] {
         bucket.store.lock().refusal = Some(refusal);
         let revision = client.put("k", b"v", 0).await;
-        eventually("the refusals", async || {
-            matches!(bucket.store.lock().refusal, Some((.., 0)))
-        })
-        .await;
+        eventually("the refusals", async || matches!(bucket.store.lock().refusal, Some((.., 0)))).await;
         archive.reaches(revision).await;
     }
     archive.run("verify").unwrap();
@@ -159,20 +133,14 @@ async fn failing_upkeep_is_reported_and_latest_does_not_skip_a_timeline_without_
     let chosen = format!("export --at latest --timeline {} old.db", text(&old["timeline"]));
     archive.run(&chosen).unwrap();
     let report = async || get(members[0].endpoint(), "/status/json").await.1;
-    eventually("a base", async || {
-        !report().await.contains("\"newest_time_ms\":null")
-    })
-    .await;
+    eventually("a base", async || !report().await.contains("\"newest_time_ms\":null")).await;
     assert!(!is_failing("base").await);
     // Segments go on, so the archive stays fresh.
     bucket.store.lock().refusal = Some((provider.listing(), 403, usize::MAX));
     eventually("failing listings", async || is_failing("list").await).await;
     let mut status = archive.kelson();
     let status = outcome(status.args(["status", "--endpoints", &members[0].client_url])).unwrap();
-    assert!(
-        status.contains("gets no new base: cannot list the archive"),
-        "{status}"
-    );
+    assert!(status.contains("gets no new base: cannot list the archive"), "{status}");
 }
 
 on_each_provider!(a_hung_server_delays_no_write_and_does_not_prevent_a_shutdown);
@@ -186,9 +154,5 @@ async fn a_hung_server_delays_no_write_and_does_not_prevent_a_shutdown(provider:
     bucket.store.lock().hangs_on = Some("");
     client.fill(3).await;
     assert!(member.stop().await.success());
-    assert!(
-        member
-            .log()
-            .contains("stopping with changes that are not in the archive")
-    );
+    assert!(member.log().contains("stopping with changes that are not in the archive"));
 }

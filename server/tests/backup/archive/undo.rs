@@ -68,16 +68,9 @@ fn model(history: &[Change], is_selected: impl Fn(&Change) -> bool, on_conflict:
 /// Turns auth on, and returns the token of each of [`USERS`].
 async fn log_in_all(client: &Client) -> Vec<String> {
     for user in USERS {
-        let addition = AuthUserAddRequest {
-            name: user.into(),
-            password: "p".into(),
-            ..Default::default()
-        };
+        let addition = AuthUserAddRequest { name: user.into(), password: "p".into(), ..Default::default() };
         client.auth().user_add(addition).await.expect("a user");
-        let grant = AuthUserGrantRoleRequest {
-            user: user.into(),
-            role: "root".into(),
-        };
+        let grant = AuthUserGrantRoleRequest { user: user.into(), role: "root".into() };
         client.auth().user_grant_role(grant).await.expect("a grant");
     }
     client.enable_auth("p").await;
@@ -104,20 +97,9 @@ async fn write_history(client: &Client, tokens: &[String], prefix: &str, random:
             Some(value) => request_op(Request::RequestPut(put(key, value))),
             None => request_op(Request::RequestDeleteRange(delete(key))),
         };
-        let txn = TxnRequest {
-            success: writes.iter().map(operation).collect(),
-            ..Default::default()
-        };
-        let reply = client
-            .kv()
-            .txn(with_metadata(txn, Some(("token", &tokens[user]))))
-            .await;
-        let revision = reply
-            .expect("a write")
-            .into_inner()
-            .header
-            .expect("a header")
-            .revision;
+        let txn = TxnRequest { success: writes.iter().map(operation).collect(), ..Default::default() };
+        let reply = client.kv().txn(with_metadata(txn, Some(("token", &tokens[user])))).await;
+        let revision = reply.expect("a write").into_inner().header.expect("a header").revision;
         history.extend(writes.into_iter().map(|(key, value)| Change {
             revision,
             user: USERS[user],
@@ -130,17 +112,8 @@ async fn write_history(client: &Client, tokens: &[String], prefix: &str, random:
 
 async fn state_below(member: &Member, token: &str, prefix: &str) -> State {
     let request = with_metadata(between(prefix, &format!("{prefix}~")), Some(("token", token)));
-    let reply = member
-        .client()
-        .kv()
-        .range(request)
-        .await
-        .expect("a range")
-        .into_inner();
-    kv_pairs(&reply.kvs)
-        .iter()
-        .map(|kv| (text(&kv.key), text(&kv.value)))
-        .collect()
+    let reply = member.client().kv().range(request).await.expect("a range").into_inner();
+    kv_pairs(&reply.kvs).iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
 }
 
 #[tokio::test]
@@ -155,12 +128,8 @@ async fn random_selections_of_random_histories_are_undone_as_in_the_model() {
     for number in 0..HISTORIES {
         histories.push(write_history(&client, &tokens, &format!("/{number}/"), &mut random).await);
     }
-    let undo = |flags: &str| {
-        archive.run(&format!(
-            "undo --endpoints {} --user root:p {flags}",
-            member.client_url
-        ))
-    };
+    let undo =
+        |flags: &str| archive.run(&format!("undo --endpoints {} --user root:p {flags}", member.client_url));
     let (mut refusals, mut inverses) = (0, Vec::new());
     // The first command has to wait for the archive.
     for (number, history) in histories.iter().enumerate().rev() {
@@ -188,45 +157,27 @@ async fn random_selections_of_random_histories_are_undone_as_in_the_model() {
             let output = undo(&format!("{flags} --apply"));
             assert_eq!(output.is_ok(), expected.is_some(), "{flags}: {output:?}");
             let state = state_below(&member, &tokens[0], &prefix).await;
-            assert_eq!(
-                &state,
-                expected.as_ref().unwrap_or(&before),
-                "{flags}: {output:?}"
-            );
+            assert_eq!(&state, expected.as_ref().unwrap_or(&before), "{flags}: {output:?}");
             if let Some((_, inverse)) = output.unwrap_or_default().split_once("to revert this, undo ") {
                 inverses.push((prefix.clone(), inverse.to_owned(), before.clone()));
             }
         }
         refusals += usize::from(expected.is_none());
     }
-    assert!(
-        refusals >= 5 && inverses.len() >= 10,
-        "{refusals}, {}",
-        inverses.len()
-    );
+    assert!(refusals >= 5 && inverses.len() >= 10, "{refusals}, {}", inverses.len());
     for (prefix, inverse, before) in inverses {
         undo(&format!("{inverse} --apply")).unwrap();
-        assert_eq!(
-            state_below(&member, &tokens[0], &prefix).await,
-            before,
-            "{inverse}"
-        );
+        assert_eq!(state_below(&member, &tokens[0], &prefix).await, before, "{inverse}");
     }
 
     let by_bob = histories.iter().flatten().filter(|change| change.user == "bob");
-    assert_eq!(
-        archive.run("history --by bob").unwrap().lines().count(),
-        by_bob.count()
-    );
+    assert_eq!(archive.run("history --by bob").unwrap().lines().count(), by_bob.count());
     for times in ["--since 1hago", "--from-revision 2 --until 0sago"] {
         let error = undo(&format!("{times} --apply")).unwrap_err();
         assert!(error.contains("moves with the clock"), "{error}");
     }
     let error = undo("--since 2000-01-01T00:00:00Z --by bobb").unwrap_err();
-    assert!(
-        error.contains("the authors of those changes include ann, bob"),
-        "{error}"
-    );
+    assert!(error.contains("the authors of those changes include ann, bob"), "{error}");
 }
 
 #[tokio::test]
@@ -241,26 +192,11 @@ async fn a_namespace_comes_back_as_it_was_before_its_mark() {
     client.put(object, &protobuf("a", true), 0).await;
     client.delete_prefix(object).await;
     client.delete_prefix(namespace).await;
-    let undo = |name| {
-        archive.run(&format!(
-            "undo --endpoints {} --namespace {name} --apply",
-            member.client_url
-        ))
-    };
-    assert!(
-        undo("web")
-            .unwrap_err()
-            .contains("has no deletion of /registry/namespaces/web")
-    );
-    assert!(
-        undo("shop")
-            .unwrap()
-            .contains(&format!("at revisions {} to {}", intact + 1, intact + 4))
-    );
+    let undo =
+        |name| archive.run(&format!("undo --endpoints {} --namespace {name} --apply", member.client_url));
+    assert!(undo("web").unwrap_err().contains("has no deletion of /registry/namespaces/web"));
+    assert!(undo("shop").unwrap().contains(&format!("at revisions {} to {}", intact + 1, intact + 4)));
     for (key, name) in [(namespace, "shop"), (object, "a")] {
-        assert_eq!(
-            member.client().get(key).await.unwrap().value,
-            protobuf(name, false)
-        );
+        assert_eq!(member.client().get(key).await.unwrap().value, protobuf(name, false));
     }
 }

@@ -41,10 +41,7 @@ async fn a_wrong_listing_lets_no_clone_write_and_makes_no_export_older(provider:
 
     member.wipe();
     std::fs::rename(older, &member.data_dir).unwrap();
-    for (fault, words) in FAULTS
-        .into_iter()
-        .zip(["is no listing", "is cut off", "repeats a page"])
-    {
+    for (fault, words) in FAULTS.into_iter().zip(["is no listing", "is cut off", "repeats a page"]) {
         member.kill();
         bucket.store.lock().listing_fault = Some((fault, usize::MAX));
         archive.start(std::slice::from_mut(&mut member), &[]).await;
@@ -74,16 +71,10 @@ async fn a_deletion_that_fails_in_part_fails_the_command_and_can_be_repeated(pro
     let revision = client.put("k", b"v", 0).await;
     member.stop().await;
     let timeline = archive.reaches(revision).await;
-    let delete = format!(
-        "delete --force --apply --timeline {}",
-        text(&timeline["timeline"])
-    );
+    let delete = format!("delete --force --apply --timeline {}", text(&timeline["timeline"]));
     let locked = lock_oldest_segment(&bucket);
     let refusal = archive.run(&delete).unwrap_err();
-    assert!(
-        refusal.contains("cannot delete all") && refusal.contains(&locked),
-        "{refusal}"
-    );
+    assert!(refusal.contains("cannot delete all") && refusal.contains(&locked), "{refusal}");
     bucket.store.lock().locked_file = None;
     archive.run(&delete).unwrap();
     assert!(bucket.store.lock().files.is_empty());
@@ -97,23 +88,11 @@ async fn an_immutable_base_keeps_no_other_file(provider: Provider) {
     let revision = client.put("k", b"v", 0).await;
     member.stop().await;
     let timeline = archive.reaches(revision).await;
-    let base = bucket
-        .store
-        .lock()
-        .files
-        .keys()
-        .find(|name| name.contains("/base/"))
-        .cloned();
+    let base = bucket.store.lock().files.keys().find(|name| name.contains("/base/")).cloned();
     bucket.store.lock().locked_file.clone_from(&base);
-    let delete = format!(
-        "delete --force --apply --timeline {}",
-        text(&timeline["timeline"])
-    );
+    let delete = format!("delete --force --apply --timeline {}", text(&timeline["timeline"]));
     let refusal = archive.run(&delete).unwrap_err();
-    assert!(
-        refusal.contains("the bucket keeps some files immutable"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("the bucket keeps some files immutable"), "{refusal}");
     assert_eq!(Vec::from_iter(bucket.store.lock().files.keys()), [&base.unwrap()]);
     bucket.store.lock().locked_file = None;
     archive.run(&delete).unwrap();
@@ -132,15 +111,7 @@ fn the_doctor_reports_a_batch_of_deletions_that_fails_in_part_until_the_rest_is_
         archive.reaches(client.put("k", b"v", 0).await).await;
         let locked = lock_oldest_segment(&bucket);
         let segments = || {
-            Vec::from_iter(
-                bucket
-                    .store
-                    .lock()
-                    .files
-                    .keys()
-                    .filter(|name| name.contains("/log/"))
-                    .cloned(),
-            )
+            Vec::from_iter(bucket.store.lock().files.keys().filter(|name| name.contains("/log/")).cloned())
         };
         archive.reaches(client.put("k", b"v", 0).await).await;
         let next = segments()[1].clone();
@@ -148,28 +119,16 @@ fn the_doctor_reports_a_batch_of_deletions_that_fails_in_part_until_the_rest_is_
         within(Duration::from_secs(900), "failing deletions", async || {
             client.put("k", b"v", 0).await;
             tokio::time::sleep(Duration::from_secs(2)).await;
-            member
-                .metric("kelson_archive_upkeep_failing{task=\"prune\"}")
-                .await
-                == 1
+            member.metric("kelson_archive_upkeep_failing{task=\"prune\"}").await == 1
         })
         .await;
         let report = archive.doctor(member);
         assert!(report.contains("cannot prune the archive"), "{report}");
-        assert!(
-            report.contains("Raise --archive-retention") && !report.contains("credentials"),
-            "{report}"
-        );
+        assert!(report.contains("Raise --archive-retention") && !report.contains("credentials"), "{report}");
         assert!(segments().contains(&locked) && !segments().contains(&next));
 
         bucket.store.lock().locked_file = None;
-        within(Duration::from_secs(300), "the next round", async || {
-            !segments().contains(&locked)
-        })
-        .await;
-        eventually("a clean report", async || {
-            !archive.doctor(member).contains("cannot prune")
-        })
-        .await;
+        within(Duration::from_secs(300), "the next round", async || !segments().contains(&locked)).await;
+        eventually("a clean report", async || !archive.doctor(member).contains("cannot prune")).await;
     });
 }

@@ -8,25 +8,17 @@ use super::*;
 
 /// Starts three members with auth, of which the last is 10 minutes ahead. Returns `None` without libfaketime.
 async fn skewed(scratch: &Path, flag: &str) -> Option<[Member; 3]> {
-    let library = format!(
-        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
-        std::env::consts::ARCH
-    );
+    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
     if !Path::new(&library).exists() {
         skip("libfaketime");
         return None;
     }
     let mut members = cluster::<3>(scratch, "m");
-    members
-        .iter_mut()
-        .for_each(|member| member.flags.push(flag.to_owned()));
+    members.iter_mut().for_each(|member| member.flags.push(flag.to_owned()));
     set_clock(scratch, "+600");
     members[2].environment.extend([
         ("LD_PRELOAD", library),
-        (
-            "FAKETIME_TIMESTAMP_FILE",
-            scratch.join("clock").display().to_string(),
-        ),
+        ("FAKETIME_TIMESTAMP_FILE", scratch.join("clock").display().to_string()),
         ("FAKETIME_NO_CACHE", "1".to_owned()),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ]);
@@ -47,13 +39,7 @@ fn set_clock(scratch: &Path, offset: &str) {
 async fn doctor_reports(member: &Member, words: &str, is_expected: bool) {
     eventually(words, async || {
         let mut doctor = command(KELSON);
-        doctor.args([
-            "doctor",
-            "--endpoints",
-            member.endpoint(),
-            "--user",
-            &format!("root:{FIRST}"),
-        ]);
+        doctor.args(["doctor", "--endpoints", member.endpoint(), "--user", &format!("root:{FIRST}")]);
         let report = String::from_utf8(doctor.output().expect("it starts").stdout).expect("text");
         report.contains("Checked m0, m1, m2") && report.contains(words) == is_expected
     })
@@ -67,33 +53,17 @@ async fn tokens_and_a_keepalive_stream_survive_skew_steps_and_a_restart() {
         return;
     };
     let mut tokens = vec![members[2].log_in(FIRST).await.unwrap()];
-    members[2]
-        .must(
-            &tokens[0],
-            "Lease/LeaseGrant",
-            pb::LeaseGrantRequest { ttl: 600, id: 7 },
-        )
-        .await;
+    members[2].must(&tokens[0], "Lease/LeaseGrant", pb::LeaseGrantRequest { ttl: 600, id: 7 }).await;
     let (renewals, requests) = tokio::sync::mpsc::channel(2);
     renewals.send(pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();
-    let requests = with_metadata(
-        tokio_stream::wrappers::ReceiverStream::new(requests),
-        Some(("token", &tokens[0])),
-    );
-    let mut responses = members[2]
-        .client()
-        .lease()
-        .lease_keep_alive(requests)
-        .await
-        .unwrap()
-        .into_inner();
+    let requests =
+        with_metadata(tokio_stream::wrappers::ReceiverStream::new(requests), Some(("token", &tokens[0])));
+    let mut responses = members[2].client().lease().lease_keep_alive(requests).await.unwrap().into_inner();
     responses.message().await.unwrap();
 
-    for (offset, words) in [
-        ("+7200", "ahead of that of"),
-        ("-7200", "behind that of"),
-        ("+0", "The clock of"),
-    ] {
+    for (offset, words) in
+        [("+7200", "ahead of that of"), ("-7200", "behind that of"), ("+0", "The clock of")]
+    {
         set_clock(scratch.path(), offset);
         doctor_reports(&members[0], words, offset != "+0").await;
         renewals.send(pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();

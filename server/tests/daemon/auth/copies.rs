@@ -30,10 +30,7 @@ async fn a_clone_signs_nothing_for_a_user_whose_password_has_changed() {
 #[tokio::test]
 async fn a_forced_clone_of_a_single_member_has_a_key_of_its_own() {
     let scratch = tempfile::tempdir().unwrap();
-    let (mut original, [mut clone]) = (
-        cluster::<1>(scratch.path(), "m"),
-        cluster(scratch.path(), "clone"),
-    );
+    let (mut original, [mut clone]) = (cluster::<1>(scratch.path(), "m"), cluster(scratch.path(), "clone"));
     start_all(&mut original, KELSON, NEWEST_LEVEL).await;
     let [mut original] = original;
     original.client().enable_auth(FIRST).await;
@@ -101,9 +98,7 @@ async fn a_member_that_heals_itself_ends_the_key() {
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     for member in &mut members {
-        member
-            .flags
-            .extend(["--auth-token-ttl=6", "--self-heal"].map(str::to_owned));
+        member.flags.extend(["--auth-token-ttl=6", "--self-heal"].map(str::to_owned));
     }
     start_all(&mut members, KELSON, NEWEST_LEVEL).await;
     members[0].client().enable_auth(FIRST).await;
@@ -147,18 +142,11 @@ async fn a_new_member_accepts_a_replaced_key_only_while_its_peers_do() {
         members[0].must(&token, "Cluster/MemberRemove", removed).await;
         members[2].kill();
         members[2].wipe();
-        eventually("the verdict", async || {
-            members[0].put(&token).await.is_err() == has_ended
-        })
-        .await;
+        eventually("the verdict", async || members[0].put(&token).await.is_err() == has_ended).await;
 
         let new = members[0].log_in(FIRST).await.unwrap();
-        members[0]
-            .must(&new, "Cluster/MemberAdd", members[2].peer_url.clone())
-            .await;
-        members[2]
-            .start(KELSON, &["--initial-cluster-state=existing"])
-            .await;
+        members[0].must(&new, "Cluster/MemberAdd", members[2].peer_url.clone()).await;
+        members[2].start(KELSON, &["--initial-cluster-state=existing"]).await;
         members[2].log_in(FIRST).await.unwrap();
         match has_ended {
             true => assert_invalid(members[2].put(&token).await),

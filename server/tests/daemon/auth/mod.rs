@@ -30,11 +30,7 @@ extends!(Member, inner: kelson_launcher::Member);
 
 /// Returns the members of a new cluster below `scratch`. None is running.
 fn cluster<const N: usize>(scratch: &Path, prefix: &str) -> [Member; N] {
-    let flags = [
-        "--bcrypt-cost=4",
-        "--strict-reconfig-check=false",
-        "--election-timeout=1000",
-    ];
+    let flags = ["--bcrypt-cost=4", "--strict-reconfig-check=false", "--election-timeout=1000"];
     crate::backup::member::cluster(scratch, prefix).map(|mut inner| {
         inner.flags.extend(flags.map(String::from));
         Member { inner, lines_read: 0 }
@@ -64,10 +60,7 @@ async fn all_reach(members: &[Member], level: u64) {
 
 #[track_caller]
 fn assert_invalid(result: Result<(), Status>) {
-    assert_eq!(
-        result.expect_err("the token is void").message(),
-        "etcdserver: invalid auth token"
-    );
+    assert_eq!(result.expect_err("the token is void").message(), "etcdserver: invalid auth token");
 }
 
 impl Member {
@@ -137,9 +130,7 @@ impl Member {
     }
 
     async fn status(&self, token: &str) -> pb::StatusResponse {
-        self.call(token, "Maintenance/Status", ())
-            .await
-            .expect("a status")
+        self.call(token, "Maintenance/Status", ()).await.expect("a status")
     }
 }
 

@@ -19,10 +19,7 @@ impl Member {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-euc", block]).env("DATA_DIR", &self.data_dir);
         shell.env("PATH", Path::new(KELSON).parent().expect("a file"));
-        shell
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped());
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = shell.spawn().expect("a shell");
         // It may have ended without reading.
         let _ = child.stdin.take().expect("piped").write_all(input);
@@ -53,18 +50,13 @@ impl Member {
 async fn reset_through_one_member(members: &mut [Member; 3], old: &str, new: &str) {
     let token = members[2].log_in(old).await.expect("a login");
     members[2].kill();
-    members[2]
-        .request_reset(format!("{new}\n").as_bytes())
-        .expect("a request");
+    members[2].request_reset(format!("{new}\n").as_bytes()).expect("a request");
     members[2].spawn(KELSON, &[]);
     members[2].line(DONE).await;
     members[2].line("ready to serve client requests").await;
     assert!(!members[2].request_file().exists());
     for member in members {
-        member
-            .put(&member.log_in(new).await.expect("a login"))
-            .await
-            .expect("a put");
+        member.put(&member.log_in(new).await.expect("a login")).await.expect("a put");
         member.log_in(old).await.expect_err("the old password");
         assert_invalid(member.put(&token).await);
     }
@@ -93,10 +85,7 @@ async fn a_request_applies_at_most_once_and_only_to_its_member() {
     member.request_reset(b"the new one").unwrap();
     let request = std::fs::read(member.request_file()).unwrap();
     assert!(!String::from_utf8_lossy(&request).contains("the new one"));
-    assert_eq!(
-        member.request_file().metadata().unwrap().permissions().mode() & 0o777,
-        0o600
-    );
+    assert_eq!(member.request_file().metadata().unwrap().permissions().mode() & 0o777, 0o600);
     member.start_with_request(&request, DONE).await;
     let token = member.log_in("the new one").await.unwrap();
 
@@ -140,10 +129,7 @@ async fn the_command_refuses_without_leaving_a_request() {
     let [mut member] = cluster(scratch.path(), "m");
     let refuses = |member: &Member, input: &[u8], cause: &str| {
         let error = member.request_reset(input).unwrap_err();
-        assert!(
-            error.contains(cause) && !member.request_file().exists(),
-            "{error}"
-        );
+        assert!(error.contains(cause) && !member.request_file().exists(), "{error}");
     };
     refuses(&member, b"new\n", "not a member's data directory");
     member.start(KELSON, &[]).await;

@@ -27,11 +27,7 @@ async fn exchange_at(port: u16, target: &str, headers: &str, body: &str) -> Stri
 async fn neither_another_origin_nor_the_metrics_listener_gets_the_page() {
     let member = Member::start(&["--cors=*", "--host-whitelist=*"]).await;
     let origin = "Origin: https://example.com\r\n";
-    assert!(
-        exchange(&member, "GET /version", origin, "")
-            .await
-            .contains("access-control-allow-origin: *")
-    );
+    assert!(exchange(&member, "GET /version", origin, "").await.contains("access-control-allow-origin: *"));
     for (target, status) in [
         ("GET /status", "200"),
         ("HEAD /status", "200"),
@@ -45,10 +41,7 @@ async fn neither_another_origin_nor_the_metrics_listener_gets_the_page() {
         let response = exchange(&member, target, origin, "").await;
         assert_eq!(&response[9..12], status, "{target}");
         assert!(!response.contains("access-control-"), "{response}");
-        assert!(
-            response.contains("content-security-policy: default-src 'none';"),
-            "{response}"
-        );
+        assert!(response.contains("content-security-policy: default-src 'none';"), "{response}");
     }
     for path in ["/status", "/status/json", "/status/app.js", "/status/login"] {
         assert_eq!(get(member.ports.metrics, path).await.0, 404, "{path}");
@@ -59,15 +52,8 @@ async fn neither_another_origin_nor_the_metrics_listener_gets_the_page() {
 async fn a_browser_may_use_an_advertised_name() {
     let member = Member::start(&["--advertise-client-urls=http://m:2379"]).await;
     let page = "User-Agent: Mozilla/5.0\r\nOrigin: http://m\r\nContent-Type: application/json\r\n";
-    for (target, body) in [
-        ("GET /status/json", ""),
-        ("POST /status/login", r#"{"name":"","password":""}"#),
-    ] {
-        assert_eq!(
-            &exchange(&member, target, page, body).await[9..12],
-            "200",
-            "{target}"
-        );
+    for (target, body) in [("GET /status/json", ""), ("POST /status/login", r#"{"name":"","password":""}"#)] {
+        assert_eq!(&exchange(&member, target, page, body).await[9..12], "200", "{target}");
     }
 }
 
@@ -117,9 +103,7 @@ async fn a_listener_without_keys_names_them_only_to_a_client_with_credentials() 
     let mut daemon = Daemon::start(&flags, &[]);
     daemon.line("ready to serve client requests").await;
     let pair = authority.issue("client");
-    let grpc = channel(ports.client, connector(&authority, Some(&pair)))
-        .await
-        .unwrap();
+    let grpc = channel(ports.client, connector(&authority, Some(&pair))).await.unwrap();
     put(&grpc, b"/invitations/7f3a91", Vec::new()).await;
     Client::from(grpc.clone()).get("/invitations/7f3a91").await;
     put(&grpc, b"/invitations/7f3a91", Vec::new()).await;
@@ -134,29 +118,13 @@ async fn a_listener_without_keys_names_them_only_to_a_client_with_credentials() 
         assert!(!report.to_string().contains("invitations"), "{report}");
         assert_eq!([&report["key_count"], &report["keys"]["count"]], [1, 0]);
         assert_eq!(report["keys_hidden"], true);
-        assert_eq!(
-            report["slow_requests"]["recent"][0]["rpc"],
-            "/etcdserverpb.KV/Put"
-        );
+        assert_eq!(report["slow_requests"]["recent"][0]["rpc"], "/etcdserverpb.KV/Put");
     }
     let status = async |flags: &[&str]| run(&[&["status"], flags].concat(), &[]).await.stdout;
-    assert!(
-        status(&["--endpoints", &plain])
-            .await
-            .contains("Key names are hidden")
-    );
+    assert!(status(&["--endpoints", &plain]).await.contains("Key names are hidden"));
     let [ca, certificate, key] =
         [&scratch.path().join("ca.crt"), &pair.certificate, &pair.key].map(|path| path.display().to_string());
-    let certified = [
-        "--endpoints",
-        &secure,
-        "--cacert",
-        &ca,
-        "--cert",
-        &certificate,
-        "--key",
-        &key,
-    ];
+    let certified = ["--endpoints", &secure, "--cacert", &ca, "--cert", &certificate, "--key", &key];
     assert!(status(&certified).await.contains("7f3a91"));
     enable_auth(&grpc).await;
     let root = format!("--user=root:{PASSWORD}");
@@ -180,29 +148,17 @@ async fn with_auth_the_data_needs_the_token_of_a_root_user() {
     let member = Member::start(&["--enable-grpc-gateway=false", "--audit-log=SCRATCH/audit"]).await;
     member.put("hidden").await;
     let root = format!("root:{PASSWORD}");
-    assert_eq!(
-        member.command(&["--user", &root]).await.code,
-        Some(0),
-        "auth is still disabled"
-    );
+    assert_eq!(member.command(&["--user", &root]).await.code, Some(0), "auth is still disabled");
     enable_auth(&member.channel).await;
 
     assert_eq!(get(member.ports.client, "/status").await.0, 200);
     for headers in ["", "Authorization: Bearer forged\r\n"] {
         let response = exchange(&member, "GET /status/json", headers, "").await;
-        assert!(
-            response.starts_with("HTTP/1.1 401") && !response.contains("hidden"),
-            "{response}"
-        );
+        assert!(response.starts_with("HTTP/1.1 401") && !response.contains("hidden"), "{response}");
     }
     for body in ["", "{}", r#"{"name":"root","password":7}"#] {
-        let response = exchange(
-            &member,
-            "POST /status/login",
-            "Content-Type: application/json\r\n",
-            body,
-        )
-        .await;
+        let response =
+            exchange(&member, "POST /status/login", "Content-Type: application/json\r\n", body).await;
         assert!(response.starts_with("HTTP/1.1 400"), "{response}");
     }
     for (flags, code, error) in [
@@ -221,13 +177,8 @@ async fn with_auth_the_data_needs_the_token_of_a_root_user() {
     eventually("the denial in the audit log", async || {
         let log = std::fs::read_to_string(member.scratch.path().join("audit")).unwrap();
         assert!(!log.contains(PASSWORD));
-        let parts = [
-            r#""rpc":"/status/json""#,
-            r#""user":"app""#,
-            r#""decision":"denied""#,
-        ];
-        log.lines()
-            .any(|line| parts.iter().all(|part| line.contains(part)))
+        let parts = [r#""rpc":"/status/json""#, r#""user":"app""#, r#""decision":"denied""#];
+        log.lines().any(|line| parts.iter().all(|part| line.contains(part)))
     })
     .await;
 }
@@ -242,12 +193,7 @@ async fn with_auth_a_certificate_of_a_root_user_is_enough() {
     let mut daemon = Daemon::start(&flags, &[]);
     daemon.line("serving client traffic securely").await;
     let [root, _] = ["root", "app"].map(|name| authority.issue(name));
-    enable_auth(
-        &channel(ports.client, connector(&authority, Some(&root)))
-            .await
-            .unwrap(),
-    )
-    .await;
+    enable_auth(&channel(ports.client, connector(&authority, Some(&root))).await.unwrap()).await;
 
     let status = async |ca: &str, name: &str, extra: &str| {
         let directory = scratch.path().display();
@@ -257,11 +203,7 @@ async fn with_auth_a_certificate_of_a_root_user_is_enough() {
             format!("--cert={directory}/{name}.crt"),
             format!("--key={directory}/{name}.key"),
         ];
-        let ended = run(
-            &["status", &flags[0], &flags[1], &flags[2], &flags[3], extra],
-            &[],
-        )
-        .await;
+        let ended = run(&["status", &flags[0], &flags[1], &flags[2], &flags[3], extra], &[]).await;
         (ended.code, ended.stderr)
     };
     let (verify, skip) = ("--insecure-skip-tls-verify=false", "--insecure-skip-tls-verify");

@@ -13,18 +13,13 @@ async fn assert_agreement(browser: &mut Browser, ports: Ports, kind: &str, sever
     let (problem, doctor, status) = eventually(kind, async || {
         let problem = find(&report(ports, "").await["problems"], "kind")?;
         let diagnosis = run(&["doctor", &endpoint, "-w", "json"], &[]).await.stdout;
-        let finding = find(
-            &serde_json::from_str::<Value>(&diagnosis).expect("JSON")["findings"],
-            "check",
-        )?;
+        let finding = find(&serde_json::from_str::<Value>(&diagnosis).expect("JSON")["findings"], "check")?;
         // The first error of a connection can differ from those of the dials that follow it.
         (finding["remedy"] == problem["parts"]["remedy"]).then_some(())?;
         assert_eq!([&finding["severity"], &problem["severity"]], [severity; 2]);
         assert_eq!(finding["link"], problem["link"]);
-        let (doctor, status) = (
-            run(&["doctor", &endpoint], &[]).await,
-            run(&["status", &endpoint], &[]).await,
-        );
+        let (doctor, status) =
+            (run(&["doctor", &endpoint], &[]).await, run(&["status", &endpoint], &[]).await);
         Some((problem, doctor.stdout, status.stdout))
     })
     .await;
@@ -34,14 +29,8 @@ async fn assert_agreement(browser: &mut Browser, ports: Ports, kind: &str, sever
     let (words, _) = remedy.split_once(" docs/").unwrap_or((remedy, ""));
     for printed in [doctor, status] {
         let lines: Vec<_> = printed.lines().collect();
-        let shown = lines
-            .windows(3)
-            .find(|lines| lines[1].contains(words))
-            .expect(&printed);
-        assert!(
-            shown[0].to_lowercase().starts_with(severity) && shown[2].ends_with(link),
-            "{printed}"
-        );
+        let shown = lines.windows(3).find(|lines| lines[1].contains(words)).expect(&printed);
+        assert!(shown[0].to_lowercase().starts_with(severity) && shown[2].ends_with(link), "{printed}");
     }
     let banners = "[...document.querySelectorAll('#health .banner')].map((banner) => banner.innerText)";
     let (severity, advice) = (json!(severity), json!(format!("{remedy} See {link}")));
@@ -74,9 +63,7 @@ async fn an_unreachable_member_has_one_severity_one_remedy_and_one_link() {
         |address: &str| format!("document.querySelector('meta[name=manual]').content = '{address}'");
     browser.evaluate(&set_address("https://manual.example/")).await;
     browser
-        .wait_until(&format!(
-            "{links}.includes('https://manual.example/docs/recovery/member-down.md')"
-        ))
+        .wait_until(&format!("{links}.includes('https://manual.example/docs/recovery/member-down.md')"))
         .await;
     browser.evaluate(&set_address("")).await;
     browser.wait_until(&format!("{links}.length === 0")).await;
@@ -88,49 +75,28 @@ async fn a_full_prefix_and_a_full_quota_have_one_severity_one_remedy_and_one_lin
     let Some(mut browser) = Browser::start().await else {
         return;
     };
-    let member = Member::start(&[
-        "--quota-backend-bytes=2000000",
-        "--quota-prefix-bytes=/small/=1000",
-    ])
-    .await;
+    let member = Member::start(&["--quota-backend-bytes=2000000", "--quota-prefix-bytes=/small/=1000"]).await;
     let (client, value) = (Client::from(member.channel.clone()), "v".repeat(50_000));
     browser.open(&page_url(member.ports)).await;
     client.put("/small/1", &value[..900]).await;
-    client
-        .put_request(put_request("/small/2", &value))
-        .await
-        .unwrap_err();
+    client.put_request(put_request("/small/2", &value)).await.unwrap_err();
     assert_agreement(&mut browser, member.ports, "prefix_quota", "fault").await;
 
     let mut number = 0;
     // The name of a prefix is neither markup nor a path of the manual.
-    while client
-        .put_request(put_request(&format!("<img src=x> docs/{number}.md"), &value))
-        .await
-        .is_ok()
-    {
+    while client.put_request(put_request(&format!("<img src=x> docs/{number}.md"), &value)).await.is_ok() {
         number += 1;
     }
     for (kind, severity) in [("quota", "advice"), ("alarm", "fault")] {
         let problem = assert_agreement(&mut browser, member.ports, kind, severity).await;
         assert!(
-            problem["text"]
-                .to_string()
-                .contains("The largest prefix is <img src=x> docs/,"),
+            problem["text"].to_string().contains("The largest prefix is <img src=x> docs/,"),
             "{problem}"
         );
     }
-    assert_eq!(
-        browser
-            .evaluate("document.querySelector('main img') === null")
-            .await,
-        true
-    );
+    assert_eq!(browser.evaluate("document.querySelector('main img') === null").await, true);
     let elsewhere = report(member.ports, "?prefix=/small/").await;
-    assert_eq!(
-        elsewhere["database"]["largest_prefix"]["name"],
-        "<img src=x> docs/"
-    );
+    assert_eq!(elsewhere["database"]["largest_prefix"]["name"], "<img src=x> docs/");
     browser.screenshot("quota").await;
 
     // Following the remedy ends the alarm.

@@ -79,9 +79,7 @@ impl Browser {
             incidents: Vec::new(),
             _profile: profile,
         };
-        let tab = browser
-            .call("Target.createTarget", json!({ "url": "about:blank" }))
-            .await;
+        let tab = browser.call("Target.createTarget", json!({ "url": "about:blank" })).await;
         let attach = json!({ "targetId": tab["targetId"], "flatten": true });
         browser.session = browser.call("Target.attachToTarget", attach).await["sessionId"].take();
         for method in ["Page.enable", "Runtime.enable", "Log.enable", "Page.bringToFront"] {
@@ -97,10 +95,7 @@ impl Browser {
         if !self.session.is_null() {
             command["sessionId"] = self.session.clone();
         }
-        self.commands
-            .write_all(format!("{command}\0").as_bytes())
-            .await
-            .expect("the browser runs");
+        self.commands.write_all(format!("{command}\0").as_bytes()).await.expect("the browser runs");
         loop {
             let mut message = Vec::new();
             let reading = tokio::time::timeout(PATIENCE, self.messages.read_until(0, &mut message));
@@ -147,8 +142,7 @@ impl Browser {
     pub async fn wait_until_healthy(&mut self) {
         let banners = "[...document.querySelectorAll('#health .banner')]";
         let is_fine = "(banner) => /^Healthy|disk of member .* is (slow|nearly full)/.test(banner.innerText)";
-        self.wait_until(&format!("{banners}.length > 0 && {banners}.every({is_fine})"))
-            .await;
+        self.wait_until(&format!("{banners}.length > 0 && {banners}.every({is_fine})")).await;
     }
 
     /// Fails if anything on the page calls the cluster healthy.
@@ -161,10 +155,7 @@ impl Browser {
     /// Waits until neither the page nor a card or a banner on it is wider than its box.
     pub async fn wait_until_fitting(&mut self) {
         let boxes = "[document.documentElement, ...document.querySelectorAll('.card, .banner, .scroll')]";
-        self.wait_until(&format!(
-            "{boxes}.every((box) => box.scrollWidth <= box.clientWidth)"
-        ))
-        .await;
+        self.wait_until(&format!("{boxes}.every((box) => box.scrollWidth <= box.clientWidth)")).await;
     }
 
     /// Returns the value of a JavaScript expression; null if it throws, or if the page is being replaced.
@@ -180,14 +171,9 @@ impl Browser {
 
     /// Waits until the element that `selector` matches is visible and has `text`.
     pub async fn wait_for(&mut self, selector: &str, text: &str) {
-        let (element, text) = (
-            format!("document.querySelector({})", json!(selector)),
-            json!(text),
-        );
-        self.wait_until(&format!(
-            "{element}.checkVisibility() && {element}.innerText.includes({text})"
-        ))
-        .await;
+        let (element, text) = (format!("document.querySelector({})", json!(selector)), json!(text));
+        self.wait_until(&format!("{element}.checkVisibility() && {element}.innerText.includes({text})"))
+            .await;
     }
 
     /// Sets the size of the viewport and the preferred color scheme.
@@ -207,9 +193,7 @@ impl Browser {
         let Some(directory) = std::env::var_os("KELSON_SCREENSHOTS") else {
             return;
         };
-        let shot = self
-            .call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }))
-            .await;
+        let shot = self.call("Page.captureScreenshot", json!({ "captureBeyondViewport": true })).await;
         let png = base64::engine::general_purpose::STANDARD.decode(shot["data"].as_str().expect("an image"));
         let file = std::path::Path::new(&directory).join(format!("{name}.png"));
         std::fs::write(file, png.expect("base64")).expect("writable");

@@ -10,21 +10,13 @@ use super::*;
 async fn keys_and_writes_are_broken_down_by_prefix() {
     let member = Member::start(&[]).await;
     for number in 0..40 {
-        put(
-            &member.channel,
-            format!("/registry/pods/{number}").as_bytes(),
-            vec![0; 1000],
-        )
-        .await;
+        put(&member.channel, format!("/registry/pods/{number}").as_bytes(), vec![0; 1000]).await;
     }
     member.put("/registry/leases/a").await;
     member.put(HOSTILE_KEY).await;
     member.put("plain").await;
 
-    let top = report_when(member.ports, "a sample of all writes", |it| {
-        it["writes"]["count"] == 43
-    })
-    .await;
+    let top = report_when(member.ports, "a sample of all writes", |it| it["writes"]["count"] == 43).await;
     // `/registry/` has nearly everything, so its children stand in for it.
     let names = json!(["/registry/pods/", HOSTILE_TEXT, "/registry/leases/", "plain"]);
     assert_eq!(column(&top["keys"]["rows"], "name"), names);
@@ -38,26 +30,15 @@ async fn keys_and_writes_are_broken_down_by_prefix() {
     assert!(top["requests"].as_array().unwrap().iter().any(is_busy), "{top}");
 
     let pods = &report(member.ports, "?prefix=/registry/pods/").await["keys"];
-    assert_eq!(
-        (pods["rows"].as_array().unwrap().len(), &pods["other_count"]),
-        (30, &json!(10))
-    );
+    assert_eq!((pods["rows"].as_array().unwrap().len(), &pods["other_count"]), (30, &json!(10)));
     for query in ["%5Cq", &"k".repeat(1025)] {
-        assert_eq!(
-            get(member.ports.client, &format!("/status/json?prefix={query}"))
-                .await
-                .0,
-            400
-        );
+        assert_eq!(get(member.ports.client, &format!("/status/json?prefix={query}")).await.0, 400);
     }
 
     let text = member.command(&["--prefix", HOSTILE_TEXT]).await.stdout;
     // A busy machine makes some puts slow, and that list has all keys.
     let text = text.split("Slow requests").next().unwrap();
-    assert!(
-        text.contains(&format!("{HOSTILE_TEXT}k\n")) && !text.contains("/registry/"),
-        "{text}"
-    );
+    assert!(text.contains(&format!("{HOSTILE_TEXT}k\n")) && !text.contains("/registry/"), "{text}");
     let printed: Value = serde_json::from_str(&member.command(&["-w", "json"]).await.stdout).unwrap();
     assert_eq!(printed["keys"], top["keys"]);
 }
@@ -79,20 +60,12 @@ async fn printable_utf8_in_a_key_is_shown_as_text() {
 async fn a_slow_request_is_logged_and_listed_with_its_client_key_and_sizes() {
     let member = Member::start(&[ALL_SLOW]).await;
     member.put(HOSTILE_KEY).await;
-    let range = pb::RangeRequest {
-        key: "<".into(),
-        range_end: "=".into(),
-        limit: 5,
-        ..Default::default()
-    };
+    let range = pb::RangeRequest { key: "<".into(), range_end: "=".into(), limit: 5, ..Default::default() };
     let response = KvClient::new(member.channel.clone()).range(range).await.unwrap();
     let response_bytes = prost::Message::encoded_len(response.get_ref());
     let listed = report(member.ports, "").await["slow_requests"]["recent"].take();
     let put = format!("key:\"{HOSTILE_TEXT}k\" value_size:{}", VALUE.len());
-    assert_eq!(
-        column(&listed, "content"),
-        json!([r#"key:"<" range_end:"=" limit:5"#, put])
-    );
+    assert_eq!(column(&listed, "content"), json!([r#"key:"<" range_end:"=" limit:5"#, put]));
     assert_eq!(
         (&listed[0]["request_bytes"], &listed[0]["response_bytes"]),
         (&json!(8), &json!(response_bytes))
@@ -122,9 +95,7 @@ async fn a_watcher_whose_client_does_not_read_is_listed() {
         range_end: "/w0".into(),
         ..Default::default()
     });
-    let requests = tokio_stream::once(pb::WatchRequest {
-        request_union: Some(create),
-    });
+    let requests = tokio_stream::once(pb::WatchRequest { request_union: Some(create) });
     // On a connection of its own, whose window it fills.
     let mut client = WatchClient::new(client(member.ports).await).max_decoding_message_size(usize::MAX);
     let mut responses = client.watch(requests).await.unwrap().into_inner();
@@ -137,10 +108,7 @@ async fn a_watcher_whose_client_does_not_read_is_listed() {
     let found = report_when(member.ports, "a blocked watcher", is_blocked).await;
     let watcher = &found["watchers"]["slowest"][0];
     assert_eq!(watcher["range"], r#"key:"/w/" range_end:"/w0""#);
-    assert!(
-        (1..16).contains(&watcher["revisions_behind"].as_u64().unwrap()),
-        "{watcher}"
-    );
+    assert!((1..16).contains(&watcher["revisions_behind"].as_u64().unwrap()), "{watcher}");
     assert!(watcher["remote"].as_str().unwrap().starts_with("127.0.0.1:"));
 
     let mut events = 0;
@@ -154,17 +122,10 @@ async fn a_watcher_whose_client_does_not_read_is_listed() {
 
 #[tokio::test]
 async fn backups_the_quota_and_alarms_are_reported() {
-    let member = Member::start(&[
-        "--auto-backup-dir=SCRATCH/backups",
-        "--quota-backend-bytes=50000000",
-    ])
-    .await;
+    let member =
+        Member::start(&["--auto-backup-dir=SCRATCH/backups", "--quota-backend-bytes=50000000"]).await;
     let mut maintenance = MaintenanceClient::new(member.channel.clone());
-    let mut blobs = maintenance
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let mut blobs = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     while blobs.message().await.unwrap().is_some() {}
     // A disk with little free space refuses the backup.
     let is_tried =
@@ -179,10 +140,7 @@ async fn backups_the_quota_and_alarms_are_reported() {
         alarm: pb::AlarmType::Nospace.into(),
     };
     maintenance.alarm(alarm).await.unwrap();
-    assert_eq!(
-        column(&report(member.ports, "").await["alarms"], "alarm"),
-        json!(["NOSPACE"])
-    );
+    assert_eq!(column(&report(member.ports, "").await["alarms"], "alarm"), json!(["NOSPACE"]));
     let text = member.command(&[]).await.stdout;
     assert!(text.starts_with("FAULT     NOSPACE alarm of member m"), "{text}");
 }
@@ -200,10 +158,7 @@ async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a
                 && it["problems"] == json!([])
         })
         .await;
-        assert_eq!(
-            column(&healthy["members"], "version"),
-            json!(vec![env!("CARGO_PKG_VERSION"); 3])
-        );
+        assert_eq!(column(&healthy["members"], "version"), json!(vec![env!("CARGO_PKG_VERSION"); 3]));
     }
 
     daemons.pop().unwrap().stop().await;
@@ -216,10 +171,7 @@ async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a
             && it["problems"][0]["parts"]["symptom"] == "Member m2 is unreachable: the connection is refused."
     })
     .await;
-    assert!(
-        degraded["members"][2]["lag_entries"].as_u64() >= Some(5),
-        "{degraded}"
-    );
+    assert!(degraded["members"][2]["lag_entries"].as_u64() >= Some(5), "{degraded}");
 
     drop(daemons.pop());
     report_when(ports[0], "no leader", |it| {
@@ -228,11 +180,6 @@ async fn every_member_sees_the_role_version_and_lag_of_the_others_even_without_a
     })
     .await;
     let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", ports[2].client, ports[0].client);
-    let text = run(&["status"], &[("ETCDCTL_ENDPOINTS", &endpoints)])
-        .await
-        .stdout;
-    assert!(
-        text.starts_with("FAULT     No quorum") && text.contains("\nFAULT     No leader"),
-        "{text}"
-    );
+    let text = run(&["status"], &[("ETCDCTL_ENDPOINTS", &endpoints)]).await.stdout;
+    assert!(text.starts_with("FAULT     No quorum") && text.contains("\nFAULT     No leader"), "{text}");
 }

@@ -12,25 +12,12 @@ async fn diagnose(ports: Ports) -> (Option<i32>, usize, Vec<String>) {
         assert_ne!(finding["remedy"], "", "{finding}");
         format!("{} {}", finding["severity"], finding["check"]).replace('"', "")
     };
-    let findings = diagnosis["findings"]
-        .as_array()
-        .expect("a list")
-        .iter()
-        .map(label);
+    let findings = diagnosis["findings"].as_array().expect("a list").iter().map(label);
     let findings = findings.filter(|label| {
-        ![
-            "advice disk_latency",
-            "advice slow_link",
-            "advice full_disk",
-            "advice small_volume",
-        ]
-        .contains(&&**label)
+        !["advice disk_latency", "advice slow_link", "advice full_disk", "advice small_volume"]
+            .contains(&&**label)
     });
-    (
-        ended.code,
-        diagnosis["checked"].as_array().expect("a list").len(),
-        findings.collect(),
-    )
+    (ended.code, diagnosis["checked"].as_array().expect("a list").len(), findings.collect())
 }
 
 #[tokio::test]
@@ -50,39 +37,15 @@ async fn one_endpoint_leads_to_every_member_and_only_a_fault_fails() {
     becomes(0, 3, &["advice open_port", "advice backup_age"]).await;
     let [first, second, third] = cluster.daemons;
     drop(third);
-    becomes(
-        1,
-        2,
-        &[
-            "fault unreachable",
-            "advice quorum_at_risk",
-            "advice open_port",
-            "advice backup_age",
-        ],
-    )
-    .await;
-    let text = run(
-        &["doctor", &format!("--endpoints=127.0.0.1:{}", ports[0].client)],
-        &[],
-    )
-    .await
-    .stdout;
+    becomes(1, 2, &["fault unreachable", "advice quorum_at_risk", "advice open_port", "advice backup_age"])
+        .await;
+    let text = run(&["doctor", &format!("--endpoints=127.0.0.1:{}", ports[0].client)], &[]).await.stdout;
     assert!(
         text.contains("FAULT   Member m2 is unreachable: ") && text.contains("Checked m0, m1."),
         "{text}"
     );
     drop(second);
-    becomes(
-        1,
-        1,
-        &[
-            "fault no_leader",
-            "fault unreachable",
-            "fault unreachable",
-            "advice backup_age",
-        ],
-    )
-    .await;
+    becomes(1, 1, &["fault no_leader", "fault unreachable", "fault unreachable", "advice backup_age"]).await;
     drop(first);
     becomes(1, 0, &["fault endpoint"]).await;
 }

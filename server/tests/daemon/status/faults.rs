@@ -59,10 +59,7 @@ async fn delay_fsyncs(daemon: &Daemon, thread: &str, delay: &str) -> Option<Chil
         let is_traced = || {
             !(fs::read_to_string(task.join("status")).expect("the thread runs")).contains("TracerPid:\t0\n")
         };
-        eventually("strace", async || {
-            is_traced() || tracer.try_wait().expect("a child").is_some()
-        })
-        .await;
+        eventually("strace", async || is_traced() || tracer.try_wait().expect("a child").is_some()).await;
         if is_traced() {
             return Some(tracer);
         }
@@ -77,10 +74,7 @@ async fn keep_writing(ports: Ports) -> JoinSet<()> {
     let mut writer = JoinSet::new();
     writer.spawn(async move {
         loop {
-            let request = pb::PutRequest {
-                key: "k".into(),
-                ..Default::default()
-            };
+            let request = pb::PutRequest { key: "k".into(), ..Default::default() };
             let _ = client.put(request).await;
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
@@ -115,18 +109,9 @@ async fn every_member_shows_each_disk_and_round_trip_and_why_the_leader_changed(
             && it["members"][leader]["fsync_us"].is_null()
     })
     .await;
-    let (newest, oldest) = (
-        &after["elections"][0],
-        after["elections"].as_array().unwrap().last().unwrap(),
-    );
+    let (newest, oldest) = (&after["elections"][0], after["elections"].as_array().unwrap().last().unwrap());
     assert!(oldest["former_leader_id"].is_null(), "{after}");
-    assert!(
-        matches!(
-            newest["reason"].as_str(),
-            Some("connection_lost" | "leader_silent")
-        ),
-        "{after}"
-    );
+    assert!(matches!(newest["reason"].as_str(), Some("connection_lost" | "leader_silent")), "{after}");
     let time = |it: &Value| it["time_ms"].as_u64().unwrap();
     assert!((time(&before)..=time(&after)).contains(&time(newest)), "{after}");
     let (text, reason) = (printed(ports).await, newest["text"].as_str().unwrap());
@@ -145,24 +130,16 @@ async fn a_slow_disk_is_named_on_every_member_and_the_page_still_fits_a_phone() 
     let _writer = keep_writing(cluster.ports[0]).await;
     for ports in cluster.ports {
         let found = report_with(ports, "slow_disk", "member m2 is slow", false).await;
-        assert!(
-            found["members"][2]["fsync_us"].as_u64() >= Some(100_000),
-            "{found}"
-        );
+        assert!(found["members"][2]["fsync_us"].as_u64() >= Some(100_000), "{found}");
     }
     let text = printed(cluster.ports[0]).await;
-    assert!(
-        text.contains("The disk of member m2 is slow: an fsync takes"),
-        "{text}"
-    );
+    assert!(text.contains("The disk of member m2 is slow: an fsync takes"), "{text}");
 
     if let Some(mut browser) = Browser::start().await {
         let url = format!("http://127.0.0.1:{}/status", cluster.ports[0].client);
         browser.call("Page.navigate", json!({ "url": url })).await;
         browser.wait_for("#health", "member m2 is slow").await;
-        browser
-            .wait_for("#members tr:last-child .badge.critical", "ms")
-            .await;
+        browser.wait_for("#members tr:last-child .badge.critical", "ms").await;
         browser.wait_for("#elections tbody", "ago").await;
         for width in [1280, 1041, 900, 360] {
             browser.emulate(width, "light").await;
@@ -183,10 +160,8 @@ async fn the_page_fits_a_phone_while_a_member_is_unreachable() {
     };
     let cluster = Cluster::start().await;
     let url = format!("http://127.0.0.1:{}/status", cluster.ports[0].client);
-    report_when(cluster.ports[0], "a peer's report", |found| {
-        found["members"][2]["version"].is_string()
-    })
-    .await;
+    report_when(cluster.ports[0], "a peer's report", |found| found["members"][2]["version"].is_string())
+        .await;
     cluster.daemons[2].signal(libc::SIGKILL);
     browser.call("Page.navigate", json!({ "url": url })).await;
     browser.wait_for("#members", "unreachable for").await;
@@ -217,10 +192,7 @@ async fn a_leader_is_unready_only_while_its_quorum_needs_a_stalled_wal() {
     cluster.daemons[leader].line(warning).await;
     for path in ["/readyz", "/health"] {
         let (code, body) = get(ports.metrics, path).await;
-        assert!(
-            code == 503 && body.contains("the quorum needs member"),
-            "{path}: {body}"
-        );
+        assert!(code == 503 && body.contains("the quorum needs member"), "{path}: {body}");
     }
     drop(tracer);
     eventually("readiness", async || get(ports.metrics, "/readyz").await.0 == 200).await;
@@ -233,18 +205,11 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let victim = (leader + 1) % 3;
     let ports = cluster.ports[victim];
     let mut health = HealthClient::new(client(ports).await);
-    let mut changes = health
-        .watch(HealthCheckRequest::default())
-        .await
-        .expect("the stream opens")
-        .into_inner();
+    let mut changes =
+        health.watch(HealthCheckRequest::default()).await.expect("the stream opens").into_inner();
     let mut next_status = async || {
         let change = tokio::time::timeout(PATIENCE, changes.message()).await;
-        change
-            .expect("a status")
-            .expect("a status")
-            .expect("a status")
-            .status()
+        change.expect("a status").expect("a status").expect("a status").status()
     };
     assert_eq!(next_status().await, ServingStatus::Serving);
     let Some(tracer) = delay_fsyncs(&cluster.daemons[victim], thread, "600s").await else {
@@ -253,10 +218,7 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     let _writer = keep_writing(cluster.ports[leader]).await;
 
     assert_eq!(next_status().await, ServingStatus::NotServing);
-    let checked = health
-        .check(HealthCheckRequest::default())
-        .await
-        .expect("a status");
+    let checked = health.check(HealthCheckRequest::default()).await.expect("a status");
     assert_eq!(checked.into_inner().status(), ServingStatus::NotServing);
     let cause = format!("disk stalled: the {part} has made no progress");
     for (path, expected, text) in [
@@ -267,39 +229,18 @@ async fn stall_is_reported_until_it_ends(thread: &str, part: &str) {
     ] {
         let (status, body) = get(ports.metrics, path).await;
         println!("{path}: {status} {body}");
-        assert!(
-            status == expected && body.contains(&text),
-            "{path}: {status} {body}"
-        );
+        assert!(status == expected && body.contains(&text), "{path}: {status} {body}");
     }
-    assert_eq!(
-        get(cluster.ports[leader].metrics, "/readyz").await,
-        (200, "ok\n".to_owned())
-    );
+    assert_eq!(get(cluster.ports[leader].metrics, "/readyz").await, (200, "ok\n".to_owned()));
     for ports in cluster.ports {
-        report_with(
-            ports,
-            "stalled_disk",
-            &format!("member m{victim} is stalled: its {part} "),
-            true,
-        )
-        .await;
+        report_with(ports, "stalled_disk", &format!("member m{victim} is stalled: its {part} "), true).await;
     }
     let text = printed(ports).await;
-    assert!(
-        text.starts_with("FAULT") && text.contains("  stalled  "),
-        "{text}"
-    );
+    assert!(text.starts_with("FAULT") && text.contains("  stalled  "), "{text}");
     let series = format!("kelson_disk_stall_seconds{{part=\"{}\"}}", part.to_lowercase());
     let (_, scrape) = get(ports.metrics, "/metrics").await;
-    let seconds = scrape
-        .lines()
-        .find_map(|line| line.strip_prefix(&series))
-        .expect("the metric");
-    assert!(
-        seconds.trim().parse::<f64>().expect("a number") > 0.0,
-        "{seconds}"
-    );
+    let seconds = scrape.lines().find_map(|line| line.strip_prefix(&series)).expect("the metric");
+    assert!(seconds.trim().parse::<f64>().expect("a number") > 0.0, "{seconds}");
 
     drop(tracer);
     assert_eq!(next_status().await, ServingStatus::Serving);
@@ -324,27 +265,12 @@ async fn a_disk_that_fills_up_is_a_warning_and_then_critical() {
     // The mount lives in a namespace of its own, and ends with the member.
     let on_small_disk = |program: &str| {
         let mut command = Command::new("unshare");
-        command.args([
-            "-rm",
-            "sh",
-            "-c",
-            r#"mount -t tmpfs -o size=400m none "$0" && exec "$@""#,
-        ]);
-        command
-            .arg(scratch.path())
-            .arg(program)
-            .kill_on_drop(true)
-            .stdin(Stdio::null());
-        command
-            .env_clear()
-            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command.args(["-rm", "sh", "-c", r#"mount -t tmpfs -o size=400m none "$0" && exec "$@""#]);
+        command.arg(scratch.path()).arg(program).kill_on_drop(true).stdin(Stdio::null());
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command
     };
-    if !on_small_disk("true")
-        .status()
-        .await
-        .is_ok_and(|status| status.success())
-    {
+    if !on_small_disk("true").status().await.is_ok_and(|status| status.success()) {
         return skip("unshare and the right to make namespaces");
     }
     let mut command = on_small_disk(KELSON);
@@ -357,15 +283,9 @@ async fn a_disk_that_fills_up_is_a_warning_and_then_critical() {
     assert_eq!(metric(ports.metrics, "kelson_disk_size_bytes").await, 400 << 20);
 
     let filler = format!("/proc/{}/root{}/filler", daemon.pid(), scratch.path().display());
-    for (left, text, is_critical) in [
-        (200 << 20, "m is nearly full", false),
-        (40 << 20, "m is full", true),
-    ] {
+    for (left, text, is_critical) in [(200 << 20, "m is nearly full", false), (40 << 20, "m is full", true)] {
         let length = (free(&empty).unwrap() - left).to_string();
-        let filled = Command::new("fallocate")
-            .args(["-l", &length, &filler])
-            .status()
-            .await;
+        let filled = Command::new("fallocate").args(["-l", &length, &filler]).status().await;
         assert!(filled.unwrap().success());
         report_with(ports, "full_disk", text, is_critical).await;
         // The log takes and releases segments meanwhile, so only the file system knows what is left.
@@ -375,11 +295,7 @@ async fn a_disk_that_fills_up_is_a_warning_and_then_critical() {
         })
         .await;
     }
-    assert!(
-        printed(ports)
-            .await
-            .starts_with("FAULT     The disk of member m is full")
-    );
+    assert!(printed(ports).await.starts_with("FAULT     The disk of member m is full"));
     fs::remove_file(filler).unwrap();
     report_without(ports, "full_disk").await;
 }
@@ -418,15 +334,8 @@ async fn a_member_that_can_dial_but_cannot_be_dialed_has_one_way_links() {
         })
         .await;
     }
-    assert!(
-        printed(ports[0])
-            .await
-            .contains("One-way link: member m2 can dial m0")
-    );
-    eventually("the metric", async || {
-        metric(ports[0].metrics, &series(2, 0)).await == 1
-    })
-    .await;
+    assert!(printed(ports[0]).await.contains("One-way link: member m2 can dial m0"));
+    eventually("the metric", async || metric(ports[0].metrics, &series(2, 0)).await == 1).await;
     assert_eq!(metric(ports[0].metrics, &series(0, 2)).await, 0);
 
     let _proxy = forward(front, ports[2].peer).await;
@@ -450,12 +359,7 @@ async fn certificates_that_expire_soon_are_named_until_usable_replacements_are_l
         use_https(flags, "peer-urls");
         use_https(flags, "initial-cluster");
         let own = root.leaf(lasting(if at == 2 { 10 } else { 100 }));
-        flags.extend(tls_flags(
-            directories[at].path(),
-            "peer-",
-            &own,
-            std::slice::from_ref(&root),
-        ));
+        flags.extend(tls_flags(directories[at].path(), "peer-", &own, std::slice::from_ref(&root)));
         if at == 2 {
             // The client URL stays plain, for this test's requests.
             use_https(flags, "metrics");
@@ -465,54 +369,29 @@ async fn certificates_that_expire_soon_are_named_until_usable_replacements_are_l
     })
     .await;
 
-    let found = report_with(
-        ports[2],
-        "certificate",
-        r#"3 days: "CN=member" of --cert-file"#,
-        false,
-    )
-    .await;
+    let found = report_with(ports[2], "certificate", r#"3 days: "CN=member" of --cert-file"#, false).await;
     assert_eq!(
         column(&found["certificates"], "flag"),
-        json!([
-            "cert-file",
-            "peer-cert-file",
-            "trusted-ca-file",
-            "peer-trusted-ca-file"
-        ])
+        json!(["cert-file", "peer-cert-file", "trusted-ca-file", "peer-trusted-ca-file"])
     );
-    for text in [
-        r#"10 days: "CN=member" of --peer-cert-file"#,
-        r#"20 days: "CN=clients" of --trusted-ca-file"#,
-    ] {
+    for text in
+        [r#"10 days: "CN=member" of --peer-cert-file"#, r#"20 days: "CN=clients" of --trusted-ca-file"#]
+    {
         assert!(problem(&found, "certificate", text).is_some(), "{found}");
     }
-    assert!(
-        printed(ports[2])
-            .await
-            .contains("the first certificate expires in 3 days (--cert-file)")
-    );
+    assert!(printed(ports[2]).await.contains("the first certificate expires in 3 days (--cert-file)"));
     let series = r#"kelson_tls_certificate_expiry_timestamp_seconds{flag="cert-file"}"#;
-    assert_eq!(
-        metric(ports[2].client, series).await.cast_signed(),
-        end(3).unix_timestamp()
-    );
+    assert_eq!(metric(ports[2].client, series).await.cast_signed(), end(3).unix_timestamp());
     report_with(ports[0], "certificate", "member m2 expires in 3 days", false).await;
 
     // A certificate without its key is not loaded, so the previous one still expires.
-    replace(
-        &directory.join("cert-file"),
-        pem_bundle(&[client_root.leaf(sound)]),
-    );
+    replace(&directory.join("cert-file"), pem_bundle(&[client_root.leaf(sound)]));
     tls_flags(directory, "peer-", &root.leaf(sound), std::slice::from_ref(&root));
     let found = report_when(ports[2], "the new peer certificate", |it| {
         problem(it, "certificate", "--peer-cert-file").is_none()
     })
     .await;
-    assert!(
-        problem(&found, "certificate", "expires in 3 days").is_some(),
-        "{found}"
-    );
+    assert!(problem(&found, "certificate", "expires in 3 days").is_some(), "{found}");
 
     let bundle = [client_root.clone(), client_root.reissued(lasting(1000))];
     tls_flags(directory, "", &client_root.leaf(lasting(-3)), &bundle);
@@ -539,18 +418,9 @@ async fn the_last_spare_voter_is_missed_and_a_lost_quorum_is_not_blamed_on_the_s
     cluster.daemons[1].signal(libc::SIGKILL);
     let report = report_with(survivor, "no_quorum", "reaches only 1 of 3 voters", true).await;
     assert_eq!(problem(&report, "quorum_at_risk", ""), None);
-    assert_eq!(
-        problem(&report, "no_quorum", "Either the others are down"),
-        Some(&report["problems"][0])
-    );
+    assert_eq!(problem(&report, "no_quorum", "Either the others are down"), Some(&report["problems"][0]));
     let text = printed(survivor).await;
-    assert!(
-        !text.contains("Repair") && !text.contains("other member"),
-        "{text}"
-    );
+    assert!(!text.contains("Repair") && !text.contains("other member"), "{text}");
     // A firewall that rejects the survivor's connections would look the same from there.
-    assert!(
-        !text.contains("lost its quorum") && !text.contains("lost-quorum.md"),
-        "{text}"
-    );
+    assert!(!text.contains("lost its quorum") && !text.contains("lost-quorum.md"), "{text}");
 }

@@ -59,18 +59,13 @@ async fn a_member_whose_advertised_url_does_not_respond_is_found_among_the_endpo
     .await;
     cluster.leader().await;
     let [first, _, last] = ports.map(|ports| format!("127.0.0.1:{}", ports.client));
-    for (endpoints, error) in [
-        (first.clone(), json!("no response within 3s")),
-        (format!("{first},{last}"), Value::Null),
-    ] {
+    for (endpoints, error) in
+        [(first.clone(), json!("no response within 3s")), (format!("{first},{last}"), Value::Null)]
+    {
         eventually(&endpoints, async || {
-            let printed = run(&["status", "--endpoints", &endpoints, "-w", "json"], &[])
-                .await
-                .stdout;
-            column(
-                &serde_json::from_str::<Value>(&printed).unwrap()["loads"],
-                "error",
-            ) == json!([null, null, error])
+            let printed = run(&["status", "--endpoints", &endpoints, "-w", "json"], &[]).await.stdout;
+            column(&serde_json::from_str::<Value>(&printed).unwrap()["loads"], "error")
+                == json!([null, null, error])
         })
         .await;
     }
@@ -88,11 +83,7 @@ async fn streams_count_for_the_user_that_has_opened_them() {
         };
         client.auth().user_add(request).await.expect("a new user");
         let (user, role) = (name.to_owned(), "root".to_owned());
-        client
-            .auth()
-            .user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
-            .await
-            .expect("a grant");
+        client.auth().user_grant_role(pb::AuthUserGrantRoleRequest { user, role }).await.expect("a grant");
     }
     for _ in 0..8 {
         put(&member.channel, b"/large/k", large_value()).await;
@@ -107,44 +98,24 @@ async fn streams_count_for_the_user_that_has_opened_them() {
         async || serde_json::from_str::<Value>(&member.command(&[&user, "-w", "json"]).await.stdout).unwrap();
     let load_of = |report: &Value, user: &str| {
         let mut clients = report["clients"]["heaviest"].as_array().unwrap().iter();
-        clients
-            .find(|it| it["user"] == user)
-            .and_then(|it| it["load_bytes_per_second"].as_u64())
+        clients.find(|it| it["user"] == user).and_then(|it| it["load_bytes_per_second"].as_u64())
     };
 
     for _ in 0..2 {
         let mut watching = Watching::open_with(&client, Some(("token", &watcher)));
-        watching
-            .created(pb::WatchCreateRequest {
-                start_revision: 1,
-                ..on_key("/large/k")
-            })
-            .await;
+        watching.created(pb::WatchCreateRequest { start_revision: 1, ..on_key("/large/k") }).await;
         watching.events(8).await;
     }
     let report = printed().await;
-    assert!(
-        load_of(&report, "watcher") >= Some(load_min),
-        "{}",
-        report["clients"]
-    );
+    assert!(load_of(&report, "watcher") >= Some(load_min), "{}", report["clients"]);
 
     for _ in 0..16 {
         let request = with_metadata(single("/large/k"), Some(("token", &lister)));
-        let mut chunks = client
-            .kv()
-            .range_stream(request)
-            .await
-            .expect("a stream")
-            .into_inner();
+        let mut chunks = client.kv().range_stream(request).await.expect("a stream").into_inner();
         while chunks.message().await.expect("a chunk").is_some() {}
     }
     let report = printed().await;
-    assert!(
-        load_of(&report, "lister") >= Some(load_min),
-        "{}",
-        report["clients"]
-    );
+    assert!(load_of(&report, "lister") >= Some(load_min), "{}", report["clients"]);
     eventually("the streams among the reads", async || {
         let reads = printed().await["reads"].take();
         reads["count"] == 16 && reads["bytes"].as_u64().unwrap() / VALUE_BYTES == 16
@@ -162,16 +133,10 @@ async fn the_page_shows_the_prefixes_that_are_read_most() {
         client.get("/small/k").await;
     }
     client.range(between("/large/a", "/large0")).await.unwrap();
-    let hostile = pb::RangeRequest {
-        key: HOSTILE_KEY.into(),
-        ..Default::default()
-    };
+    let hostile = pb::RangeRequest { key: HOSTILE_KEY.into(), ..Default::default() };
     client.range(hostile).await.unwrap();
     let reads = report_when(member.ports, "all reads", |it| it["reads"]["count"] == 22).await["reads"].take();
-    assert_eq!(
-        column(&reads["rows"], "name"),
-        json!(["/large/", "/small/", HOSTILE_TEXT])
-    );
+    assert_eq!(column(&reads["rows"], "name"), json!(["/large/", "/small/", HOSTILE_TEXT]));
     assert_eq!(column(&reads["rows"], "count"), json!([1, 20, 1]));
     let below = report(member.ports, "?prefix=/small/").await["reads"].take();
     assert_eq!(column(&below["rows"], "name"), json!(["/small/k"]));
@@ -180,10 +145,7 @@ async fn the_page_shows_the_prefixes_that_are_read_most() {
         browser.open(&page_url(member.ports)).await;
         eventually("the read on the page", async || {
             client.get("/small/k").await;
-            browser
-                .evaluate("document.getElementById('reads').innerText.includes('/small/')")
-                .await
-                == true
+            browser.evaluate("document.getElementById('reads').innerText.includes('/small/')").await == true
         })
         .await;
         browser.close().await;

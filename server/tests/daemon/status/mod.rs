@@ -49,19 +49,10 @@ impl Member {
         let (scratch, ports) = (tempfile::tempdir().expect("scratch space"), Ports::free());
         let mut all = ports.flags(&scratch.path().join("data"));
         all.push("--bcrypt-cost=4".to_owned());
-        all.extend(
-            flags
-                .iter()
-                .map(|flag| flag.replace("SCRATCH", &scratch.path().to_string_lossy())),
-        );
+        all.extend(flags.iter().map(|flag| flag.replace("SCRATCH", &scratch.path().to_string_lossy())));
         let mut daemon = Daemon::start(&all, &[]);
         daemon.line(READY).await;
-        Self {
-            channel: client(ports).await,
-            ports,
-            daemon,
-            scratch,
-        }
+        Self { channel: client(ports).await, ports, daemon, scratch }
     }
 
     async fn put(&self, key: impl AsRef<[u8]>) {
@@ -121,11 +112,7 @@ impl Cluster {
         for daemon in &mut daemons {
             daemon.line(READY).await;
         }
-        Self {
-            ports,
-            daemons,
-            _scratch: scratch,
-        }
+        Self { ports, daemons, _scratch: scratch }
     }
 
     /// Returns the index of the leader, and a report in which all members have started.
@@ -143,11 +130,7 @@ impl Cluster {
 }
 
 async fn put(channel: &Channel, key: &[u8], value: Vec<u8>) {
-    let request = pb::PutRequest {
-        key: key.to_vec().into(),
-        value: value.into(),
-        ..Default::default()
-    };
+    let request = pb::PutRequest { key: key.to_vec().into(), value: value.into(), ..Default::default() };
     KvClient::new(channel.clone()).put(request).await.expect("a put");
 }
 
@@ -182,9 +165,5 @@ async fn report_when(ports: Ports, what: &str, condition: impl Fn(&Value) -> boo
 
 /// Returns `field` of each element of `list`.
 fn column(list: &Value, field: &str) -> Value {
-    list.as_array()
-        .expect("a list")
-        .iter()
-        .map(|row| row[field].clone())
-        .collect()
+    list.as_array().expect("a list").iter().map(|row| row[field].clone()).collect()
 }

@@ -15,13 +15,9 @@ use crate::daemon::pki::use_https;
 /// Waits until the page shows the name and the remedy of `reason`.
 async fn shows_wait(browser: &mut Browser, reason: Reason) {
     let [name, _, remedy] = reason.texts();
-    browser
-        .wait_for("#notice", &format!("does not serve yet ({name}): "))
-        .await;
+    browser.wait_for("#notice", &format!("does not serve yet ({name}): ")).await;
     browser.wait_for("#notice .remedy", remedy).await;
-    browser
-        .wait_for("#notice .remedy", "docs/monitoring.md#a-member-that-waits")
-        .await;
+    browser.wait_for("#notice .remedy", "docs/monitoring.md#a-member-that-waits").await;
     browser.assert_not_healthy().await;
 }
 
@@ -36,22 +32,14 @@ async fn the_page_of_a_stopped_member_says_what_to_do_and_leads_to_the_others() 
     browser.wait_until_healthy().await;
     cluster.daemons[0].signal(libc::SIGKILL);
     browser.wait_for("#notice", "does not respond").await;
-    browser
-        .wait_for("#notice .remedy", "read the end of its log")
-        .await;
+    browser.wait_for("#notice .remedy", "read the end of its log").await;
     browser.wait_for("#health", "The data is").await;
     browser.assert_not_healthy().await;
     browser.screenshot("stopped").await;
-    let links = browser
-        .evaluate("[...document.querySelectorAll('.others a')].map((link) => link.href)")
-        .await;
-    assert_eq!(
-        links,
-        json!([page_url(cluster.ports[1]), page_url(cluster.ports[2])])
-    );
-    browser
-        .evaluate("document.querySelector('.others a').click()")
-        .await;
+    let links =
+        browser.evaluate("[...document.querySelectorAll('.others a')].map((link) => link.href)").await;
+    assert_eq!(links, json!([page_url(cluster.ports[1]), page_url(cluster.ports[2])]));
+    browser.evaluate("document.querySelector('.others a').click()").await;
     browser.wait_for("#identity h1", "m1").await;
     browser.wait_for("#health", "Member m0 is unreachable").await;
     browser.close().await;
@@ -84,14 +72,10 @@ async fn a_paused_page_and_that_of_a_frozen_member_show_the_age_of_the_data() {
     browser.wait_for("#notice", "does not respond").await;
     browser.wait_until(&is_older(5)).await;
     browser.assert_not_healthy().await;
-    browser
-        .wait_until("document.title.startsWith('(not current)')")
-        .await;
+    browser.wait_until("document.title.startsWith('(not current)')").await;
     member.daemon.signal(libc::SIGCONT);
     browser.wait_until_healthy().await;
-    browser
-        .wait_until("document.getElementById('notice').hidden")
-        .await;
+    browser.wait_until("document.getElementById('notice').hidden").await;
     browser.close().await;
 }
 
@@ -114,9 +98,7 @@ async fn a_restart_under_auth_shows_the_reason_and_the_remedy_until_the_member_s
     assert!(printed.contains("(starting). Wait; its log shows"), "{printed}");
 
     member.restart(&[]).await;
-    browser
-        .wait_until("document.getElementById('notice').hidden")
-        .await;
+    browser.wait_until("document.getElementById('notice').hidden").await;
     browser.close().await;
 }
 
@@ -125,32 +107,17 @@ async fn a_member_that_waits_for_its_peers_serves_the_page() {
     let Some(mut browser) = Browser::start().await else {
         return;
     };
-    browser
-        .call("Security.setIgnoreCertificateErrors", json!({ "ignore": true }))
-        .await;
+    browser.call("Security.setIgnoreCertificateErrors", json!({ "ignore": true })).await;
     let (password, running) = (tempfile::NamedTempFile::new().unwrap(), Member::start(&[]).await);
     std::fs::write(&password, PASSWORD).unwrap();
     let with_auth = format!("--auth-root-password-file={}", password.path().display());
-    let (absent, joining) = (
-        Ports::free().peer,
-        ["--initial-cluster-state=existing", "--self-heal"],
-    );
+    let (absent, joining) = (Ports::free().peer, ["--initial-cluster-state=existing", "--self-heal"]);
     for (peer, flags, reason, finding) in [
         (absent, &[][..], Reason::NoQuorum, "Connection refused"),
         (absent, &[&*with_auth], Reason::NoQuorum, "it needs a quorum."),
         // Over TLS, the browser uses HTTP/2.
-        (
-            absent,
-            &["--strict-bootstrap", "--auto-tls"],
-            Reason::NoPeer,
-            "needs every member",
-        ),
-        (
-            running.ports.peer,
-            &joining,
-            Reason::NotAMember,
-            "Peer http://127.0.0.1:",
-        ),
+        (absent, &["--strict-bootstrap", "--auto-tls"], Reason::NoPeer, "needs every member"),
+        (running.ports.peer, &joining, Reason::NotAMember, "Peer http://127.0.0.1:"),
     ] {
         let (scratch, ports) = (tempfile::tempdir().unwrap(), Ports::free());
         let (mut all, mut url) = (ports.flags(scratch.path()), page_url(ports));

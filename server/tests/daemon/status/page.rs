@@ -26,13 +26,7 @@ async fn an_operator_logs_in_and_drills_down_at_desktop_and_phone_width() {
         return;
     };
     let member = Member::start(&["--enable-grpc-gateway=false", ALL_SLOW]).await;
-    for key in [
-        &b"/app/a/1"[..],
-        b"/app/a/2",
-        b"/app/b/1",
-        &[b'k'; 300],
-        HOSTILE_KEY,
-    ] {
+    for key in [&b"/app/a/1"[..], b"/app/a/2", b"/app/b/1", &[b'k'; 300], HOSTILE_KEY] {
         member.put(key).await;
     }
     let origin = format!("http://127.0.0.1:{}", member.ports.client);
@@ -47,17 +41,13 @@ async fn an_operator_logs_in_and_drills_down_at_desktop_and_phone_width() {
     }
 
     enable_auth(&member.channel).await;
-    browser
-        .call("Page.navigate", json!({ "url": format!("{origin}/status") }))
-        .await;
+    browser.call("Page.navigate", json!({ "url": format!("{origin}/status") })).await;
     browser.wait_for("#login", "Log in").await;
     browser.incidents.clear();
     log_in(&mut browser, "root", "wrong").await;
     browser.wait_for("#login-error", "Wrong user or password").await;
     log_in(&mut browser, "app", PASSWORD).await;
-    browser
-        .wait_for("#login-error", "does not have the root role")
-        .await;
+    browser.wait_for("#login-error", "does not have the root role").await;
     browser.screenshot("login").await;
     log_in(&mut browser, "root", PASSWORD).await;
     for (section, text) in [
@@ -75,14 +65,8 @@ async fn an_operator_logs_in_and_drills_down_at_desktop_and_phone_width() {
     let mut backgrounds = Vec::new();
     for (name, width, scheme) in [("desktop", 1280, "light"), ("phone", 360, "dark")] {
         browser.emulate(width, scheme).await;
-        browser
-            .wait_until("document.documentElement.scrollWidth <= innerWidth")
-            .await;
-        backgrounds.push(
-            browser
-                .evaluate("getComputedStyle(document.body).backgroundColor")
-                .await,
-        );
+        browser.wait_until("document.documentElement.scrollWidth <= innerWidth").await;
+        backgrounds.push(browser.evaluate("getComputedStyle(document.body).backgroundColor").await);
         browser.screenshot(name).await;
     }
     assert_ne!(backgrounds[0], backgrounds[1]);
@@ -95,14 +79,10 @@ async fn an_operator_logs_in_and_drills_down_at_desktop_and_phone_width() {
     click_link(&mut browser, "#keys", HOSTILE_TEXT).await;
     browser.wait_for("#keys h2", "1 key,").await;
 
-    browser
-        .evaluate("document.getElementById('logout').click()")
-        .await;
+    browser.evaluate("document.getElementById('logout').click()").await;
     browser.wait_for("#login", "Log in").await;
     assert_eq!(
-        browser
-            .evaluate("document.body.innerHTML.includes('onerror') || sessionStorage.length")
-            .await,
+        browser.evaluate("document.body.innerHTML.includes('onerror') || sessionStorage.length").await,
         0
     );
     log_in(&mut browser, "root", PASSWORD).await;
@@ -130,9 +110,7 @@ async fn a_refused_prefix_is_explained_beside_the_field_and_the_updates_go_on() 
     let channel = client(cluster.ports[0]).await;
     put(&channel, &[b'k'; 1400], Vec::new()).await;
     // A bookmark can hold such a prefix too.
-    browser
-        .open(&format!("{}#prefix=%5C", page_url(cluster.ports[0])))
-        .await;
+    browser.open(&format!("{}#prefix=%5C", page_url(cluster.ports[0]))).await;
     browser.wait_for("#jump", "a backslash must begin").await;
     browser.wait_for("#keys h2", "1 key,").await;
 
@@ -140,38 +118,25 @@ async fn a_refused_prefix_is_explained_beside_the_field_and_the_updates_go_on() 
     let (click, beginning) = ("document.querySelector('#keys a').click()", "k".repeat(768));
     browser.evaluate(click).await;
     browser.wait_for("#crumbs", &beginning).await;
-    browser
-        .wait_until("document.forms.jump.innerText.trim() === ''")
-        .await;
+    browser.wait_until("document.forms.jump.innerText.trim() === ''").await;
     browser.evaluate(click).await;
     browser.wait_for("#jump", "at most 1024 bytes").await;
     click_link(&mut browser, "#jump", "Go back").await;
-    browser
-        .wait_until("document.forms.jump.innerText.trim() === ''")
-        .await;
+    browser.wait_until("document.forms.jump.innerText.trim() === ''").await;
     browser.wait_for("#crumbs", &beginning).await;
 
     enter_prefix(&mut browser, r"C:\data").await;
     browser.wait_for("#jump", "a backslash must begin").await;
-    assert_eq!(
-        browser
-            .evaluate("document.forms.jump.elements.prefix.value")
-            .await,
-        r"C:\data"
-    );
+    assert_eq!(browser.evaluate("document.forms.jump.elements.prefix.value").await, r"C:\data");
     browser.screenshot("refused-prefix").await;
     for daemon in &cluster.daemons[1..] {
         daemon.signal(libc::SIGKILL);
     }
-    browser
-        .wait_for("#health .banner.critical:first-child", "No quorum")
-        .await;
+    browser.wait_for("#health .banner.critical:first-child", "No quorum").await;
     browser.wait_for("#jump", "a backslash must begin").await;
     enter_prefix(&mut browser, r"C:\\data").await;
     browser.wait_for("#crumbs", r"C:\\data").await;
-    browser
-        .wait_until("document.forms.jump.innerText.trim() === ''")
-        .await;
+    browser.wait_until("document.forms.jump.innerText.trim() === ''").await;
     browser.close().await;
 }
 
@@ -186,17 +151,13 @@ async fn the_focus_stays_in_the_list_when_a_prefix_is_opened_by_keyboard() {
     }
     browser.open(&page_url(member.ports)).await;
     browser.wait_for("#keys", "/app/").await;
-    browser
-        .evaluate("document.querySelector('#keys a').focus()")
-        .await;
+    browser.evaluate("document.querySelector('#keys a').focus()").await;
     // The first list has links again, and the second has only keys.
     for heading in ["3 keys", "2 keys"] {
         browser.press_enter().await;
         browser.wait_for("#keys h2", heading).await;
         assert_eq!(
-            browser
-                .evaluate("document.activeElement.closest('#keys') !== null")
-                .await,
+            browser.evaluate("document.activeElement.closest('#keys') !== null").await,
             true,
             "{heading}"
         );
@@ -223,10 +184,7 @@ async fn the_name_of_a_client_is_readable_and_stays_within_its_card() {
     admin.enable_auth(PASSWORD).await;
     for name in names {
         let token = admin.log_in(name, PASSWORD).await.expect("a token");
-        let denied = admin
-            .kv()
-            .range(with_metadata(single("k"), Some(("token", &token))))
-            .await;
+        let denied = admin.kv().range(with_metadata(single("k"), Some(("token", &token)))).await;
         assert_eq!(denied.unwrap_err().code(), tonic::Code::PermissionDenied);
     }
     browser.open(&page_url(member.ports)).await;

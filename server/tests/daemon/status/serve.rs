@@ -12,16 +12,9 @@ use crate::daemon::process::command;
 async fn the_page_is_served_with_the_commands_credentials_only_to_its_own_url() {
     let password = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&password, format!("{PASSWORD}\n")).unwrap();
-    let member = Member::start(&[&format!(
-        "--auth-root-password-file={}",
-        password.path().display()
-    )])
-    .await;
+    let member = Member::start(&[&format!("--auth-root-password-file={}", password.path().display())]).await;
     assert_eq!(get(member.ports.client, "/status/json").await.0, 401);
-    assert_eq!(
-        member.command(&["--serve", "--user=root:wrong"]).await.code,
-        Some(1)
-    );
+    assert_eq!(member.command(&["--serve", "--user=root:wrong"]).await.code, Some(1));
 
     let endpoint = format!("--endpoints=127.0.0.1:{}", member.ports.client);
     let arguments = ["status", "--serve", &endpoint, &format!("--user=root:{PASSWORD}")].map(str::to_owned);
@@ -67,10 +60,7 @@ async fn debug_vars_has_the_command_line_without_secrets_until_auth_is_enabled()
     let member = Member::start(&["--discovery-password=a-secret"]).await;
     let (status, body) = get(member.ports.client, "/debug/vars").await;
     let variables: Value = serde_json::from_str(&body).unwrap();
-    assert_eq!(
-        (status, &variables["raft.status"]["raftState"]),
-        (200, &"StateLeader".into())
-    );
+    assert_eq!((status, &variables["raft.status"]["raftState"]), (200, &"StateLeader".into()));
     assert!(
         variables["file_descriptor_limit"].is_u64()
             && body.contains("--bcrypt-cost=4")
@@ -79,10 +69,5 @@ async fn debug_vars_has_the_command_line_without_secrets_until_auth_is_enabled()
     );
     assert_eq!(get(member.ports.metrics, "/debug/vars").await.0, 404);
     enable_auth(&member.channel).await;
-    assert!(
-        !get(member.ports.client, "/debug/vars")
-            .await
-            .1
-            .contains("cmdline")
-    );
+    assert!(!get(member.ports.client, "/debug/vars").await.1.contains("cmdline"));
 }

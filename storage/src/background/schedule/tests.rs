@@ -6,41 +6,17 @@ use crate::background::test_start;
 /// A change to the default result of a step.
 type Change = fn(&mut CheckpointStep);
 
-const IDLE: Demand = Demand {
-    has_new_rows: false,
-    commit: false,
-    checkpoint: false,
-    reclaim: false,
-    stop: false,
-};
-const ROWS: Demand = Demand {
-    has_new_rows: true,
-    ..IDLE
-};
-const CHECKPOINT: Demand = Demand {
-    checkpoint: true,
-    ..IDLE
-};
-const RECLAIM: Demand = Demand {
-    reclaim: true,
-    ..IDLE
-};
+const IDLE: Demand =
+    Demand { has_new_rows: false, commit: false, checkpoint: false, reclaim: false, stop: false };
+const ROWS: Demand = Demand { has_new_rows: true, ..IDLE };
+const CHECKPOINT: Demand = Demand { checkpoint: true, ..IDLE };
+const RECLAIM: Demand = Demand { reclaim: true, ..IDLE };
 const STOP: Demand = Demand { stop: true, ..IDLE };
 
-const COMMIT: Plan = Plan {
-    is_durable: false,
-    starts_index_file: false,
-    is_throttled: true,
-    commit_delay: Duration::ZERO,
-};
-const DURABLE: Plan = Plan {
-    is_durable: true,
-    ..COMMIT
-};
-const INDEX_FILE: Plan = Plan {
-    starts_index_file: true,
-    ..DURABLE
-};
+const COMMIT: Plan =
+    Plan { is_durable: false, starts_index_file: false, is_throttled: true, commit_delay: Duration::ZERO };
+const DURABLE: Plan = Plan { is_durable: true, ..COMMIT };
+const INDEX_FILE: Plan = Plan { starts_index_file: true, ..DURABLE };
 
 const LIGHT: Change = |_| ();
 const BUSY: Change = |step| step.unsynced_bytes = THROTTLED_BYTES_MAX;
@@ -60,25 +36,16 @@ fn ms(millis: u64) -> Duration {
 }
 
 fn unthrottled(plan: Plan) -> Plan {
-    Plan {
-        is_throttled: false,
-        ..plan
-    }
+    Plan { is_throttled: false, ..plan }
 }
 
 fn delayed(millis: u64) -> Plan {
-    Plan {
-        commit_delay: ms(millis),
-        ..COMMIT
-    }
+    Plan { commit_delay: ms(millis), ..COMMIT }
 }
 
 /// Records a step that took no time.
 fn record(schedule: &mut Schedule, plan: Plan, change: Change, at: Instant) {
-    let mut step = CheckpointStep {
-        unsynced_file_bytes: Some(0),
-        ..CheckpointStep::default()
-    };
+    let mut step = CheckpointStep { unsynced_file_bytes: Some(0), ..CheckpointStep::default() };
     change(&mut step);
     schedule.record_commit(plan, &step, 0, at..at);
 }
@@ -86,10 +53,7 @@ fn record(schedule: &mut Schedule, plan: Plan, change: Change, at: Instant) {
 /// Returns a schedule after its first step, and the time of that step.
 fn after(plan: Plan, change: Change) -> (Schedule, Instant) {
     let start = test_start();
-    let policy = IndexFilePolicy {
-        from_rows: 1000,
-        every: Duration::from_secs(2),
-    };
+    let policy = IndexFilePolicy { from_rows: 1000, every: Duration::from_secs(2) };
     let mut schedule = Schedule::new(policy, start);
     record(&mut schedule, plan, change, start);
     (schedule, start)

@@ -93,35 +93,18 @@ fn put_optional(out: &mut BytesMut, secret: Option<&Secret>) {
 impl Input {
     pub(super) fn auth_change(&mut self) -> Decoded<AuthChange> {
         Ok(match self.u8()? {
-            ENABLE => AuthChange::Enable {
-                token_key: self.optional_secret()?,
-            },
+            ENABLE => AuthChange::Enable { token_key: self.optional_secret()? },
             DISABLE => AuthChange::Disable,
-            SET_TOKEN_KEY => AuthChange::SetTokenKey {
-                token_key: self.secret()?,
-            },
+            SET_TOKEN_KEY => AuthChange::SetTokenKey { token_key: self.secret()? },
             DISCARD_TOKEN_KEY => AuthChange::DiscardTokenKey,
-            USER_SET_PASSWORD => AuthChange::UserSetPassword {
-                user: self.text()?,
-                hash: self.secret()?,
-            },
-            USER_ADD => AuthChange::UserAdd {
-                user: self.text()?,
-                hash: self.optional_secret()?,
-            },
+            USER_SET_PASSWORD => AuthChange::UserSetPassword { user: self.text()?, hash: self.secret()? },
+            USER_ADD => AuthChange::UserAdd { user: self.text()?, hash: self.optional_secret()? },
             USER_DELETE => AuthChange::UserDelete { user: self.text()? },
-            USER_CHANGE_PASSWORD => AuthChange::UserChangePassword {
-                user: self.text()?,
-                hash: self.secret()?,
-            },
-            USER_GRANT_ROLE => AuthChange::UserGrantRole {
-                user: self.text()?,
-                role: self.text()?,
-            },
-            USER_REVOKE_ROLE => AuthChange::UserRevokeRole {
-                user: self.text()?,
-                role: self.text()?,
-            },
+            USER_CHANGE_PASSWORD => {
+                AuthChange::UserChangePassword { user: self.text()?, hash: self.secret()? }
+            }
+            USER_GRANT_ROLE => AuthChange::UserGrantRole { user: self.text()?, role: self.text()? },
+            USER_REVOKE_ROLE => AuthChange::UserRevokeRole { user: self.text()?, role: self.text()? },
             ROLE_ADD => AuthChange::RoleAdd { role: self.text()? },
             ROLE_DELETE => AuthChange::RoleDelete { role: self.text()? },
             ROLE_GRANT_PERMISSION => AuthChange::RoleGrantPermission {

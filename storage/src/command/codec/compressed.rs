@@ -132,40 +132,24 @@ mod tests {
     use crate::testing::Random;
 
     fn proposal(command: Command) -> Proposal {
-        let id = CommandId {
-            origin: 1,
-            session: 2,
-            seq: 3,
-        };
+        let id = CommandId { origin: 1, session: 2, seq: 3 };
         Proposal { id, low: 2, command }
     }
 
     fn put(value: Vec<u8>) -> Put {
-        Put {
-            key: "k".into(),
-            value: value.into(),
-            ..Put::default()
-        }
+        Put { key: "k".into(), value: value.into(), ..Put::default() }
     }
 
     fn compressed(proposal: &Proposal) -> Option<Bytes> {
-        Compressor::default()
-            .compress(&encode_batch([proposal]))
-            .map(BytesMut::freeze)
+        Compressor::default().compress(&encode_batch([proposal])).map(BytesMut::freeze)
     }
 
     #[test]
     fn a_compressed_command_decodes_as_the_original_and_shows_its_kind_and_size() {
         let text = put(b"kind: Pod\n".repeat(400));
-        let txn = Command::Txn(Txn {
-            success: vec![TxnOp::Put(text.clone())],
-            ..Txn::default()
-        });
+        let txn = Command::Txn(Txn { success: vec![TxnOp::Put(text.clone())], ..Txn::default() });
         let as_user = Command::AsUser {
-            actor: Actor {
-                name: "ann".into(),
-                revision: 4,
-            },
+            actor: Actor { name: "ann".into(), revision: 4 },
             command: Box::new(txn.clone()),
         };
         let zeros = Command::Put(put(vec![0; 3 << 20]));
@@ -199,22 +183,13 @@ mod tests {
     #[test]
     fn a_wide_transaction_is_compressed_after_any_number_of_commands_that_were_not() {
         let (compressor, mut random) = (Compressor::default(), Random::new(1));
-        let read = TxnOp::Range(Range {
-            key: "k".into(),
-            ..Range::default()
-        });
-        let wide = proposal(Command::Txn(Txn {
-            failure: vec![read; 1000],
-            ..Txn::default()
-        }));
+        let read = TxnOp::Range(Range { key: "k".into(), ..Range::default() });
+        let wide = proposal(Command::Txn(Txn { failure: vec![read; 1000], ..Txn::default() }));
         let plain = encode_batch([&wide]);
         assert_eq!(logged_bytes(&wide.command, false), plain.len());
         for _ in 0..100 {
             let noise = (0..600).map(|_| random.below(256) as u8).collect();
-            assert_eq!(
-                compressor.compress(&encode_batch([&proposal(Command::Put(put(noise)))])),
-                None
-            );
+            assert_eq!(compressor.compress(&encode_batch([&proposal(Command::Put(put(noise)))])), None);
         }
         for _ in 0..2 {
             let bytes = compressor.compress(&plain).unwrap().len();

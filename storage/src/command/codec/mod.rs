@@ -95,13 +95,7 @@ fn bytes_guessed(command: &Command) -> usize {
         Command::AsUser { actor, command } => PUT_BYTES + actor.name.len() + bytes_guessed(command),
         Command::Put(put) => of_put(put),
         Command::Txn(txn) => {
-            OTHER_BYTES
-                + txn
-                    .success
-                    .iter()
-                    .chain(&txn.failure)
-                    .map(of_operation)
-                    .sum::<usize>()
+            OTHER_BYTES + txn.success.iter().chain(&txn.failure).map(of_operation).sum::<usize>()
         }
         _ => OTHER_BYTES,
     }
@@ -109,10 +103,7 @@ fn bytes_guessed(command: &Command) -> usize {
 
 /// Reads the proposals of a batch one by one. Stops after the first error.
 pub fn decode_batch(batch: &Bytes) -> Proposals {
-    Proposals {
-        rest: Input::new(batch.clone()),
-        failed: false,
-    }
+    Proposals { rest: Input::new(batch.clone()), failed: false }
 }
 
 /// See [`decode_batch`].
@@ -150,8 +141,7 @@ impl Iterator for Kinds<'_> {
     type Item = (CommandId, CommandKind);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.next_head()
-            .map(|head| (head.id, kind::class_of(head.operation)))
+        self.next_head().map(|head| (head.id, kind::class_of(head.operation)))
     }
 }
 
@@ -199,13 +189,7 @@ impl<'a> Kinds<'a> {
             seq: u64::from_le_bytes(*seq),
         };
         let low = u64::from_le_bytes(*low);
-        Some(Head {
-            id,
-            low,
-            operation,
-            frame,
-            command,
-        })
+        Some(Head { id, low, operation, frame, command })
     }
 }
 
@@ -292,11 +276,7 @@ fn put_command(out: &mut BytesMut, command: &Command) {
                 out.put_u64_le(*term);
             }
         }
-        Command::Alarm {
-            action,
-            member,
-            alarm,
-        } => {
+        Command::Alarm { action, member, alarm } => {
             out.put_u8(kind::ALARM);
             out.put_u8(match action {
                 AlarmAction::Get => 0,
@@ -310,11 +290,7 @@ fn put_command(out: &mut BytesMut, command: &Command) {
                 AlarmKind::Corrupt => 2,
             });
         }
-        Command::PublishMember {
-            id,
-            name,
-            client_urls,
-        } => {
+        Command::PublishMember { id, name, client_urls } => {
             out.put_u8(kind::PUBLISH_MEMBER);
             out.put_u64_le(*id);
             put_bytes(out, name.as_bytes());
@@ -336,11 +312,7 @@ fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(kind::TIMELINE);
             timeline::put_change(out, *change);
         }
-        Command::SetHistoryId {
-            id,
-            replaces,
-            began_empty,
-        } => {
+        Command::SetHistoryId { id, replaces, began_empty } => {
             out.put_u8(kind::SET_HISTORY_ID);
             out.put_u64_le(*id);
             out.put_u64_le(*replaces);
@@ -568,16 +540,9 @@ impl Input {
 
     fn frame(&mut self) -> Decoded<Proposal> {
         let length = self.u32()? as usize;
-        let end = self
-            .at
-            .checked_add(length)
-            .ok_or(DecodeError("truncated input"))?;
+        let end = self.at.checked_add(length).ok_or(DecodeError("truncated input"))?;
         let proposal = Proposal {
-            id: CommandId {
-                origin: self.u64()?,
-                session: self.u64()?,
-                seq: self.u64()?,
-            },
+            id: CommandId { origin: self.u64()?, session: self.u64()?, seq: self.u64()? },
             low: self.u64()?,
             command: self.command()?,
         };
@@ -592,13 +557,8 @@ impl Input {
             kind::PUT => Command::Put(self.put()?),
             kind::DELETE_RANGE => Command::DeleteRange(self.delete()?),
             kind::TXN => Command::Txn(self.txn(1)?),
-            kind::COMPACT => Command::Compact {
-                revision: self.i64()?,
-            },
-            kind::LEASE_GRANT => Command::LeaseGrant {
-                id: self.i64()?,
-                ttl: self.i64()?,
-            },
+            kind::COMPACT => Command::Compact { revision: self.i64()? },
+            kind::LEASE_GRANT => Command::LeaseGrant { id: self.i64()?, ttl: self.i64()? },
             kind::LEASE_REVOKE => Command::LeaseRevoke {
                 id: self.i64()?,
                 expiry_term: match self.u8()? {
@@ -613,19 +573,16 @@ impl Input {
                 name: self.text()?,
                 client_urls: self.list(Self::text)?,
             },
-            kind::CLUSTER_VERSION => Command::ClusterVersion {
-                version: self.text()?,
-            },
+            kind::CLUSTER_VERSION => Command::ClusterVersion { version: self.text()? },
             kind::SET_FEATURE_LEVEL => Command::SetFeatureLevel {
                 level: FeatureLevel::of(self.u32()?).ok_or(DecodeError("unknown feature level"))?,
             },
             kind::AUTH => Command::Auth(Box::new(self.auth_change()?)),
             kind::AS_USER => self.user_command()?,
             kind::COMPRESSED => self.compressed()?,
-            kind::CHECKPOINT_LEASES => Command::CheckpointLeases {
-                term: self.u64()?,
-                leases: self.list(Self::checkpoint)?,
-            },
+            kind::CHECKPOINT_LEASES => {
+                Command::CheckpointLeases { term: self.u64()?, leases: self.list(Self::checkpoint)? }
+            }
             kind::TIMELINE => Command::Timeline(self.timeline_change()?),
             kind::SET_HISTORY_ID => Command::SetHistoryId {
                 id: self.u64()?,
@@ -640,10 +597,7 @@ impl Input {
     fn user_command(&mut self) -> Decoded<Command> {
         let name = self.slice()?;
         let name = std::str::from_utf8(&name).map_err(|_| DecodeError("invalid UTF-8"))?;
-        let actor = Actor {
-            name: name.into(),
-            revision: self.u64()?,
-        };
+        let actor = Actor { name: name.into(), revision: self.u64()? };
         if self.bytes.get(self.at) == Some(&kind::AS_USER) {
             return Err(DecodeError("a command has two users"));
         }
@@ -683,24 +637,13 @@ impl Input {
     fn put(&mut self) -> Decoded<Put> {
         let (key, value, lease) = (self.slice()?, self.slice()?, self.i64()?);
         let [prev_kv, ignore_value, ignore_lease] = self.flags()?;
-        Ok(Put {
-            key,
-            value,
-            lease,
-            prev_kv,
-            ignore_value,
-            ignore_lease,
-        })
+        Ok(Put { key, value, lease, prev_kv, ignore_value, ignore_lease })
     }
 
     fn delete(&mut self) -> Decoded<DeleteRange> {
         let (key, range_end) = (self.slice()?, self.slice()?);
         let [prev_kv, ..] = self.flags()?;
-        Ok(DeleteRange {
-            key,
-            range_end,
-            prev_kv,
-        })
+        Ok(DeleteRange { key, range_end, prev_kv })
     }
 
     fn range(&mut self) -> Decoded<Range> {

@@ -37,22 +37,20 @@ fn range() -> impl Strategy<Value = Range> {
         prop::sample::select(vec![SortOrder::None, SortOrder::Ascend, SortOrder::Descend]),
         prop::sample::select(vec![Key, Version, Create, Mod, Value]),
     )
-        .prop_map(
-            |((key, range_end, numbers, flags), sort_order, sort_target)| Range {
-                key,
-                range_end,
-                limit: numbers[0],
-                revision: numbers[1],
-                sort_order,
-                sort_target,
-                keys_only: flags[0],
-                count_only: flags[1],
-                min_mod_revision: numbers[2],
-                max_mod_revision: numbers[3],
-                min_create_revision: numbers[4],
-                max_create_revision: numbers[5],
-            },
-        )
+        .prop_map(|((key, range_end, numbers, flags), sort_order, sort_target)| Range {
+            key,
+            range_end,
+            limit: numbers[0],
+            revision: numbers[1],
+            sort_order,
+            sort_target,
+            keys_only: flags[0],
+            count_only: flags[1],
+            min_mod_revision: numbers[2],
+            max_mod_revision: numbers[3],
+            min_create_revision: numbers[4],
+            max_create_revision: numbers[5],
+        })
 }
 
 fn compare() -> impl Strategy<Value = Compare> {
@@ -81,23 +79,11 @@ fn txn() -> impl Strategy<Value = Txn> {
         delete().prop_map(TxnOp::DeleteRange),
     ];
     let op = leaf.prop_recursive(3, 12, 3, |op| {
-        (vec(compare(), 0..2), vec(op.clone(), 0..3), vec(op, 0..3)).prop_map(
-            |(compares, success, failure)| {
-                TxnOp::Txn(Txn {
-                    compares,
-                    success,
-                    failure,
-                })
-            },
-        )
+        (vec(compare(), 0..2), vec(op.clone(), 0..3), vec(op, 0..3))
+            .prop_map(|(compares, success, failure)| TxnOp::Txn(Txn { compares, success, failure }))
     });
-    (vec(compare(), 0..3), vec(op.clone(), 0..3), vec(op, 0..3)).prop_map(|(compares, success, failure)| {
-        Txn {
-            compares,
-            success,
-            failure,
-        }
-    })
+    (vec(compare(), 0..3), vec(op.clone(), 0..3), vec(op, 0..3))
+        .prop_map(|(compares, success, failure)| Txn { compares, success, failure })
 }
 
 fn command() -> impl Strategy<Value = Command> {
@@ -127,18 +113,9 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         (any::<u64>(), vec((any::<i64>(), checkpoint), 0..4))
             .prop_map(|(term, leases)| Command::CheckpointLeases { term, leases }),
-        alarm.prop_map(|(action, member, alarm)| Command::Alarm {
-            action,
-            member,
-            alarm
-        }),
-        (any::<u64>(), "\\PC{0,9}", vec("\\PC{0,9}", 0..3)).prop_map(|(id, name, client_urls)| {
-            Command::PublishMember {
-                id,
-                name,
-                client_urls,
-            }
-        }),
+        alarm.prop_map(|(action, member, alarm)| Command::Alarm { action, member, alarm }),
+        (any::<u64>(), "\\PC{0,9}", vec("\\PC{0,9}", 0..3))
+            .prop_map(|(id, name, client_urls)| { Command::PublishMember { id, name, client_urls } }),
         "[0-9.]{0,9}".prop_map(|version| Command::ClusterVersion { version }),
     ]
 }
@@ -192,11 +169,7 @@ proptest! {
 #[test]
 fn values_are_slices_of_the_batch() {
     let batch = encode_batch(&[Proposal {
-        id: CommandId {
-            origin: 1,
-            session: 1,
-            seq: 1,
-        },
+        id: CommandId { origin: 1, session: 1, seq: 1 },
         low: 1,
         command: Command::Put(Put {
             key: Bytes::from_static(b"key"),
@@ -216,20 +189,10 @@ fn values_are_slices_of_the_batch() {
 fn nesting_without_end_is_an_error() {
     let mut txn = Txn::default();
     for _ in 0..TXN_DEPTH_MAX {
-        txn = Txn {
-            success: vec![TxnOp::Txn(txn)],
-            ..Txn::default()
-        };
+        txn = Txn { success: vec![TxnOp::Txn(txn)], ..Txn::default() };
     }
-    let proposal = Proposal {
-        id: CommandId {
-            origin: 1,
-            session: 1,
-            seq: 1,
-        },
-        low: 1,
-        command: Command::Txn(txn),
-    };
+    let proposal =
+        Proposal { id: CommandId { origin: 1, session: 1, seq: 1 }, low: 1, command: Command::Txn(txn) };
     assert!(decode_batch(&encode_batch(&[proposal])).next().unwrap().is_err());
 }
 
@@ -237,85 +200,37 @@ fn nesting_without_end_is_an_error() {
 fn auth_commands_read_back_and_report_the_kind_inside_the_wrapper() {
     use crate::command::auth::{Access, AuthChange, Permission, Secret};
     let (name, secret) = (|| "n".to_owned(), || Secret::new(b"s"));
-    let permission = Permission {
-        access: Access::Write,
-        key: vec![1],
-        range_end: vec![2],
-    };
+    let permission = Permission { access: Access::Write, key: vec![1], range_end: vec![2] };
     let changes = [
-        AuthChange::Enable {
-            token_key: Some(secret()),
-        },
+        AuthChange::Enable { token_key: Some(secret()) },
         AuthChange::Disable,
         AuthChange::SetTokenKey { token_key: secret() },
-        AuthChange::UserAdd {
-            user: name(),
-            hash: None,
-        },
+        AuthChange::UserAdd { user: name(), hash: None },
         AuthChange::UserDelete { user: name() },
-        AuthChange::UserChangePassword {
-            user: name(),
-            hash: secret(),
-        },
-        AuthChange::UserGrantRole {
-            user: name(),
-            role: "r".into(),
-        },
-        AuthChange::UserRevokeRole {
-            user: name(),
-            role: "r".into(),
-        },
+        AuthChange::UserChangePassword { user: name(), hash: secret() },
+        AuthChange::UserGrantRole { user: name(), role: "r".into() },
+        AuthChange::UserRevokeRole { user: name(), role: "r".into() },
         AuthChange::RoleAdd { role: name() },
         AuthChange::RoleDelete { role: name() },
-        AuthChange::RoleGrantPermission {
-            role: name(),
-            permission,
-        },
-        AuthChange::RoleRevokePermission {
-            role: name(),
-            key: vec![1],
-            range_end: vec![2],
-        },
+        AuthChange::RoleGrantPermission { role: name(), permission },
+        AuthChange::RoleRevokePermission { role: name(), key: vec![1], range_end: vec![2] },
         AuthChange::DiscardTokenKey,
-        AuthChange::UserSetPassword {
-            user: name(),
-            hash: secret(),
-        },
+        AuthChange::UserSetPassword { user: name(), hash: secret() },
     ];
     let commands = changes.map(|change| Command::Auth(Box::new(change)));
     for (number, command) in (1..).zip(commands.into_iter().chain([Command::Put(Put::default())])) {
         let (kind, is_change) = (command.kind(), matches!(command, Command::Auth(_)));
-        let (actor, command) = (
-            Actor {
-                name: "u".into(),
-                revision: 7,
-            },
-            Box::new(command),
-        );
-        let id = CommandId {
-            origin: 1,
-            session: 2,
-            seq: 3,
-        };
-        let proposal = Proposal {
-            id,
-            low: 3,
-            command: Command::AsUser { actor, command },
-        };
+        let (actor, command) = (Actor { name: "u".into(), revision: 7 }, Box::new(command));
+        let id = CommandId { origin: 1, session: 2, seq: 3 };
+        let proposal = Proposal { id, low: 3, command: Command::AsUser { actor, command } };
         let batch = encode_batch([&proposal]);
         let (wrapper, inner) = batch[FRAME_OVERHEAD_BYTES..].split_at(14);
         assert_eq!(wrapper, b"\x0d\x01\0\0\0u\x07\0\0\0\0\0\0\0");
         assert!(!is_change || inner.starts_with(&[12, number]));
-        assert_eq!(
-            kinds(&batch).next_operation(),
-            Some((id, proposal.command.operation()))
-        );
+        assert_eq!(kinds(&batch).next_operation(), Some((id, proposal.command.operation())));
         assert_eq!(decode_batch(&batch).collect::<Vec<_>>(), [Ok(proposal)]);
         assert_eq!(kinds(&batch).collect::<Vec<_>>(), [(id, kind)]);
         let nested = Bytes::from([wrapper, wrapper, inner].concat());
-        assert_eq!(
-            Input::new(nested).command(),
-            Err(DecodeError("a command has two users"))
-        );
+        assert_eq!(Input::new(nested).command(), Err(DecodeError("a command has two users")));
     }
 }

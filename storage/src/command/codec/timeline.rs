@@ -18,9 +18,7 @@ pub fn encode_stamp(unix_ms: u64) -> Bytes {
 
 /// Returns the time with which `batch` begins, in Unix milliseconds.
 pub fn stamp_of(batch: &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(
-        *batch.strip_prefix(&STAMP_LENGTH)?.first_chunk()?,
-    ))
+    Some(u64::from_le_bytes(*batch.strip_prefix(&STAMP_LENGTH)?.first_chunk()?))
 }
 
 /// Returns the size of the stamps at the beginning of `batch`.
@@ -32,16 +30,8 @@ pub(super) fn stamp_bytes(batch: &[u8]) -> usize {
 
 pub(super) fn put_change(out: &mut BytesMut, change: TimelineChange) {
     let (kind, fields) = match change {
-        TimelineChange::Begin {
-            id,
-            replaces,
-            time_ms,
-        } => (BEGIN, [id, replaces, time_ms]),
-        TimelineChange::Seal {
-            timeline,
-            after,
-            archived,
-        } => (SEAL, [timeline, after, archived]),
+        TimelineChange::Begin { id, replaces, time_ms } => (BEGIN, [id, replaces, time_ms]),
+        TimelineChange::Seal { timeline, after, archived } => (SEAL, [timeline, after, archived]),
     };
     out.put_u8(kind);
     fields.into_iter().for_each(|field| out.put_u64_le(field));
@@ -50,16 +40,8 @@ pub(super) fn put_change(out: &mut BytesMut, change: TimelineChange) {
 impl Input {
     pub(super) fn timeline_change(&mut self) -> Decoded<TimelineChange> {
         match (self.u8()?, self.u64()?, self.u64()?, self.u64()?) {
-            (BEGIN, id, replaces, time_ms) => Ok(TimelineChange::Begin {
-                id,
-                replaces,
-                time_ms,
-            }),
-            (SEAL, timeline, after, archived) => Ok(TimelineChange::Seal {
-                timeline,
-                after,
-                archived,
-            }),
+            (BEGIN, id, replaces, time_ms) => Ok(TimelineChange::Begin { id, replaces, time_ms }),
+            (SEAL, timeline, after, archived) => Ok(TimelineChange::Seal { timeline, after, archived }),
             _ => Err(DecodeError("unknown timeline change")),
         }
     }

@@ -95,16 +95,9 @@ impl Merge {
         filter: KeyFilter,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Self, MergeError> {
-        let (oldest, newest) = (
-            snapshot.header().compacted.unwrap_or(0).max(1),
-            snapshot.newest()?.0,
-        );
+        let (oldest, newest) = (snapshot.header().compacted.unwrap_or(0).max(1), snapshot.newest()?.0);
         if !(oldest..=newest).contains(&revision) {
-            let why = if (1..oldest).contains(&revision) {
-                "has been compacted"
-            } else {
-                "does not exist"
-            };
+            let why = if (1..oldest).contains(&revision) { "has been compacted" } else { "does not exist" };
             let what = format!("revision {revision} {why}; this snapshot has revisions {oldest} to {newest}");
             return Err(snapshot.unusable(what).into());
         }
@@ -163,17 +156,12 @@ impl Merge {
 
     /// Returns the encoded `mvccpb.KeyValue` of `key`, if it is live.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.keys
-            .get(key)
-            .map(|live| self.spool.read(live.place))
-            .transpose()
+        self.keys.get(key).map(|live| self.spool.read(live.place)).transpose()
     }
 
     /// Returns the encoded `mvccpb.KeyValue` of each live key, in revision order.
     pub fn records(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-        self.rows()
-            .into_iter()
-            .filter_map(|(_, row)| Some(self.spool.read(row.ok()?)))
+        self.rows().into_iter().filter_map(|(_, row)| Some(self.spool.read(row.ok()?)))
     }
 
     /// Applies the next record, unless the snapshot has it already.
@@ -193,11 +181,8 @@ impl Merge {
             // Each put must raise its key's version by one, and a deletion (version 0) needs a live key. That
             // cannot be checked for a key that the filter excludes.
             let before = self.keys.get(kv.key).map_or(0, |live| live.version);
-            let continues = if kv.version == 0 {
-                before != 0
-            } else {
-                Some(kv.version) == before.checked_add(1)
-            };
+            let continues =
+                if kv.version == 0 { before != 0 } else { Some(kv.version) == before.checked_add(1) };
             if !continues && (self.filter)(kv.key, record.revision) {
                 return Err(misfit().into());
             }
@@ -256,18 +241,11 @@ impl Merge {
             return Ok(());
         }
         let old = if kv.version == 0 {
-            let key_alone = KeyValue {
-                key: kv.key,
-                ..KeyValue::default()
-            };
+            let key_alone = KeyValue { key: kv.key, ..KeyValue::default() };
             self.tombstones.push((revision, key_alone.to_bytes().into()));
             self.keys.remove(kv.key)
         } else {
-            let live = Live {
-                revision,
-                version: kv.version,
-                place: self.spool.push(encoded)?,
-            };
+            let live = Live { revision, version: kv.version, place: self.spool.push(encoded)? };
             match self.keys.get_mut(kv.key) {
                 Some(known) => Some(std::mem::replace(known, live)),
                 None => self.keys.insert(kv.key.into(), live),
@@ -276,18 +254,14 @@ impl Merge {
         if let Some(old) = old {
             self.spool.release(old.place);
         }
-        self.spool
-            .tidy(self.keys.values_mut().map(|live| &mut live.place))
+        self.spool.tidy(self.keys.values_mut().map(|live| &mut live.place))
     }
 
     /// Returns all rows in revision order: `Ok` with the place of a live record in the scratch file, or `Err`
     /// with the content of a tombstone.
     fn rows(&self) -> Vec<(Revision, Result<Place, &[u8]>)> {
         let live = self.keys.values().map(|live| (live.revision, Ok(live.place)));
-        let dead = self
-            .tombstones
-            .iter()
-            .map(|(revision, row)| (*revision, Err(&row[..])));
+        let dead = self.tombstones.iter().map(|(revision, row)| (*revision, Err(&row[..])));
         let mut rows: Vec<_> = live.chain(dead).collect();
         rows.sort_unstable_by_key(|(revision, _)| *revision);
         rows

@@ -31,13 +31,7 @@ pub(super) struct Spool {
 
 impl Spool {
     pub(super) fn new(file: File) -> Self {
-        Self {
-            file,
-            keystream: Keystream::random(),
-            written: 0,
-            buffer: Vec::new(),
-            live_bytes: 0,
-        }
+        Self { file, keystream: Keystream::random(), written: 0, buffer: Vec::new(), live_bytes: 0 }
     }
 
     pub(super) fn push(&mut self, record: &[u8]) -> io::Result<Place> {

@@ -45,10 +45,10 @@ impl Follower {
     /// [`Fault::Unusable`] if `directory` has no WAL, and [`Fault::Io`].
     pub fn open(directory: &Path, index: u64) -> Result<Self, Fault> {
         let segments = segments_from(&ReadOnlyDisk::new(), directory, index)?;
-        let segment = segments.into_iter().next().ok_or_else(|| Fault::Unusable {
-            path: directory.to_owned(),
-            what: super::NO_WAL.to_owned(),
-        })?;
+        let segment = segments
+            .into_iter()
+            .next()
+            .ok_or_else(|| Fault::Unusable { path: directory.to_owned(), what: super::NO_WAL.to_owned() })?;
         Ok(Self {
             directory: directory.to_owned(),
             segment,
@@ -103,9 +103,7 @@ impl Follower {
         self.pending_bytes -= ENTRY_OVERHEAD_BYTES + entry.data.len();
         self.next += 1;
         let position = entry.position();
-        let payload = entry
-            .payload()
-            .ok_or_else(|| self.damaged("an entry is invalid"))?;
+        let payload = entry.payload().ok_or_else(|| self.damaged("an entry is invalid"))?;
         Ok(Some((position, payload)))
     }
 
@@ -127,10 +125,9 @@ impl Follower {
                 let Snapshot { index, term } = Snapshot::decode(record.data).map_err(invalid)?;
                 let is_own = |entry: &Entry| (entry.index, entry.term) == (index, term);
                 if index >= self.next && !self.pending.iter().any(is_own) {
-                    return Err(self.unusable(format!(
-                        "etcd received a snapshot in place of entry {}",
-                        self.next
-                    )));
+                    return Err(
+                        self.unusable(format!("etcd received a snapshot in place of entry {}", self.next))
+                    );
                 }
             }
             _ => {}
@@ -198,14 +195,10 @@ impl Follower {
     }
 
     fn records_of(&self, path: &Path, (offset, crc): (u64, Option<u32>)) -> Result<Records, Fault> {
-        let file = ReadOnlyDisk::new()
-            .open(path, false)
-            .map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => {
-                    self.unusable(format!("etcd's WAL no longer has entry {}", self.next))
-                }
-                _ => Fault::io("open", path, error),
-            })?;
+        let file = ReadOnlyDisk::new().open(path, false).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => self.unusable(format!("etcd's WAL no longer has entry {}", self.next)),
+            _ => Fault::io("open", path, error),
+        })?;
         Ok(Records::new(file, path, crc, true)?.starting_at(offset))
     }
 
@@ -214,9 +207,6 @@ impl Follower {
     }
 
     fn unusable(&self, what: String) -> Fault {
-        Fault::Unusable {
-            path: self.directory.clone(),
-            what,
-        }
+        Fault::Unusable { path: self.directory.clone(), what }
     }
 }

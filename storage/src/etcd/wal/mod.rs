@@ -140,24 +140,13 @@ impl Wal {
         is_live: bool,
     ) -> Result<Self, Fault> {
         let segments = segments_from(&*disk, directory, first.min(consistent_index))?;
-        let mut scan = Scan {
-            consistent_index,
-            ..Scan::default()
-        };
+        let mut scan = Scan { consistent_index, ..Scan::default() };
         for_each_record(&*disk, &segments, is_live, |record, records| {
-            scan.add(record)
-                .ok_or_else(|| records.damaged("a record is invalid"))
+            scan.add(record).ok_or_else(|| records.damaged("a record is invalid"))
         })?;
-        let summary = scan.summary(term).map_err(|what| Fault::Unusable {
-            path: directory.to_owned(),
-            what,
-        })?;
-        Ok(Self {
-            disk,
-            segments,
-            summary,
-            tail: scan.tail,
-        })
+        let summary =
+            scan.summary(term).map_err(|what| Fault::Unusable { path: directory.to_owned(), what })?;
+        Ok(Self { disk, segments, summary, tail: scan.tail })
     }
 
     /// What the WAL says about its member.
@@ -193,11 +182,7 @@ impl Wal {
         })?;
         match wanted.next() {
             None => Ok(()),
-            Some(_) => Err(Fault::damaged(
-                newest_segment,
-                0,
-                "the WAL changed while it was read",
-            )),
+            Some(_) => Err(Fault::damaged(newest_segment, 0, "the WAL changed while it was read")),
         }
     }
 }
@@ -210,9 +195,7 @@ fn for_each_record(
 ) -> Result<(), Fault> {
     let mut crc = None;
     for path in segments {
-        let file = disk
-            .open(path, false)
-            .map_err(|error| Fault::io("open", path, error))?;
+        let file = disk.open(path, false).map_err(|error| Fault::io("open", path, error))?;
         let mut records = Records::new(file, path, crc, Some(path) == segments.last())?;
         let next = match is_live && Some(path) == segments.last() {
             true => Records::next_written,
@@ -262,9 +245,7 @@ impl Scan {
             record::ENTRY => self.add_entry(Entry::decode(record.data).ok()?)?,
             record::STATE => {
                 let term = self.state.term.max(1);
-                self.state = HardState::decode(record.data)
-                    .ok()
-                    .filter(|state| state.term >= term)?;
+                self.state = HardState::decode(record.data).ok().filter(|state| state.term >= term)?;
             }
             record::SNAPSHOT => self.add_snapshot(Snapshot::decode(record.data).ok()?),
             record::CRC if record.data.is_empty() => {}
@@ -283,16 +264,14 @@ impl Scan {
         [NORMAL, CONF_CHANGE].contains(&entry.kind).then_some(())?;
         self.entries += 1;
         // An entry replaces the one with its index and all later ones.
-        self.terms
-            .truncate(self.terms.partition_point(|run| run.index < position.index));
+        self.terms.truncate(self.terms.partition_point(|run| run.index < position.index));
         if self.terms.last().is_none_or(|run| run.term != position.term) {
             self.terms.push(position);
         }
         let leaves_gap = position.index > self.last_index + 1;
         let complete_after = if leaves_gap { None } else { self.complete_after };
         self.complete_after = Some(complete_after.unwrap_or(u64::MAX).min(position.index - 1));
-        self.changes
-            .truncate(self.changes.partition_point(|(index, _)| *index < position.index));
+        self.changes.truncate(self.changes.partition_point(|(index, _)| *index < position.index));
         if entry.kind == CONF_CHANGE {
             (self.changes.len() < CHANGES_MAX).then_some(())?;
             self.changes.push((position.index, entry.clone().payload()?));
@@ -301,8 +280,7 @@ impl Scan {
         }
         self.last_index = position.index;
         let place = position.index.checked_sub(self.consistent_index + 1);
-        self.tail
-            .truncate(place.map_or(0, |place| usize::try_from(place).unwrap_or(usize::MAX)));
+        self.tail.truncate(place.map_or(0, |place| usize::try_from(place).unwrap_or(usize::MAX)));
         if place == Some(self.tail.len() as u64) {
             self.tail.push(self.entries);
         }
@@ -345,19 +323,13 @@ impl Scan {
         let ids = self.ids.filter(|ids| ids.member != 0 && ids.cluster != 0);
         let ids = ids.ok_or(NO_WAL)?;
         let index = self.consistent_index;
-        if self
-            .unapplied_snapshot
-            .is_some_and(|snapshot| snapshot <= self.state.commit)
-        {
+        if self.unapplied_snapshot.is_some_and(|snapshot| snapshot <= self.state.commit) {
             return Err("etcd stopped while it installed a snapshot; start and stop etcd once".into());
         }
         let end_index = index + self.tail.len() as u64;
         let known = self.last_index.max(self.state.commit);
         if end_index < known {
-            return Err(format!(
-                "the database and the WAL lack entry {} of {known}",
-                end_index + 1
-            ));
+            return Err(format!("the database and the WAL lack entry {} of {known}", end_index + 1));
         }
         // etcd can apply a committed entry before its own WAL has it, so the database may be ahead.
         let newest_term = self.terms.last().map_or(0, |run| run.term);
@@ -367,21 +339,15 @@ impl Scan {
             None => database_term.unwrap_or(0),
         };
         let tail_terms = self.term_at(index + 1).into_iter();
-        let tail_terms = tail_terms.chain(
-            self.terms
-                .iter()
-                .filter(|run| run.index > index)
-                .map(|run| run.term),
-        );
+        let tail_terms =
+            tail_terms.chain(self.terms.iter().filter(|run| run.index > index).map(|run| run.term));
         if !std::iter::once(term).chain(tail_terms).is_sorted() {
             return Err(
-                "the WAL has entries of an older term than the database; start and stop etcd once".into(),
+                "the WAL has entries of an older term than the database; start and stop etcd once".into()
             );
         }
-        let end = LogPosition {
-            term: if self.tail.is_empty() { term } else { newest_term },
-            index: end_index,
-        };
+        let end =
+            LogPosition { term: if self.tail.is_empty() { term } else { newest_term }, index: end_index };
         // A bootstrap writes the same entries as a restore, but no snapshot.
         let founders = self.founders.len() as u64;
         Ok(Summary {
@@ -473,10 +439,7 @@ impl Entry {
     }
 
     fn position(&self) -> LogPosition {
-        LogPosition {
-            term: self.term,
-            index: self.index,
-        }
+        LogPosition { term: self.term, index: self.index }
     }
 
     fn payload(self) -> Option<Payload> {

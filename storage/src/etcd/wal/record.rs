@@ -202,9 +202,7 @@ impl Records {
                 .map_err(|error| Fault::io("read", &self.path, error))?;
             (self.window, self.window_offset) = (window.into(), offset);
         }
-        Ok(self
-            .window
-            .slice((offset - self.window_offset) as usize..(end - self.window_offset) as usize))
+        Ok(self.window.slice((offset - self.window_offset) as usize..(end - self.window_offset) as usize))
     }
 }
 

@@ -20,12 +20,8 @@ impl Segments {
 
     fn cut(&mut self) -> &mut Self {
         self.files.push(Vec::new());
-        let ids = Metadata {
-            member: 7,
-            cluster: 9,
-        };
-        self.record(record::CRC, Vec::new())
-            .record(record::METADATA, ids.encode_to_vec())
+        let ids = Metadata { member: 7, cluster: 9 };
+        self.record(record::CRC, Vec::new()).record(record::METADATA, ids.encode_to_vec())
     }
 
     fn record(&mut self, kind: i64, data: Vec<u8>) -> &mut Self {
@@ -33,11 +29,7 @@ impl Segments {
         let (crc, data) = (self.crc, data.into());
         let record = Record { kind, crc, data }.encode_to_vec();
         let padding = record.len().next_multiple_of(8) - record.len();
-        let flags = if padding > 0 {
-            (0x80 | padding as u64) << 56
-        } else {
-            0
-        };
+        let flags = if padding > 0 { (0x80 | padding as u64) << 56 } else { 0 };
         let file = self.files.last_mut().unwrap();
         file.extend((record.len() as u64 | flags).to_le_bytes());
         file.extend(record);
@@ -47,37 +39,13 @@ impl Segments {
 
     fn entry(&mut self, term: u64, index: u64, data: &[u8]) -> &mut Self {
         let (kind, data) = (NORMAL, Bytes::copy_from_slice(data));
-        self.record(
-            record::ENTRY,
-            Entry {
-                kind,
-                term,
-                index,
-                data,
-            }
-            .encode_to_vec(),
-        )
+        self.record(record::ENTRY, Entry { kind, term, index, data }.encode_to_vec())
     }
 
     fn founder(&mut self, index: u64) -> &mut Self {
         let context = format!(r#"{{"id":{index},"peerURLs":["http://h:{index}"]}}"#).into();
-        let data = ConfChange {
-            kind: 0,
-            member: index,
-            context,
-        }
-        .encode_to_vec()
-        .into();
-        self.record(
-            record::ENTRY,
-            Entry {
-                kind: CONF_CHANGE,
-                term: 1,
-                index,
-                data,
-            }
-            .encode_to_vec(),
-        )
+        let data = ConfChange { kind: 0, member: index, context }.encode_to_vec().into();
+        self.record(record::ENTRY, Entry { kind: CONF_CHANGE, term: 1, index, data }.encode_to_vec())
     }
 
     fn state(&mut self, term: u64, commit: u64) -> &mut Self {
@@ -92,9 +60,7 @@ impl Segments {
         let (disk, directory) = (FaultyDisk::new(), Path::new("/wal"));
         disk.create_directory(directory).unwrap();
         for (number, bytes) in self.files.iter().enumerate() {
-            let file = disk
-                .open(&directory.join(format!("{number:016x}-{:016x}.wal", 0)), true)
-                .unwrap();
+            let file = disk.open(&directory.join(format!("{number:016x}-{:016x}.wal", 0)), true).unwrap();
             file.write_all_at(bytes, 0).unwrap();
             file.set_length(bytes.len() as u64 + 4096).unwrap();
         }
@@ -137,11 +103,7 @@ fn the_tail_is_the_log_after_all_overwrites() {
         let applied = random.place(log.len() + 1);
         let (summary, tail) = segments.read(applied as u64).unwrap();
         assert_eq!(tail, log[applied..], "seed {seed}");
-        assert_eq!(
-            (summary.end, summary.term),
-            (log[log.len() - 1].0, term),
-            "seed {seed}"
-        );
+        assert_eq!((summary.end, summary.term), (log[log.len() - 1].0, term), "seed {seed}");
         assert_eq!((summary.member_id, summary.cluster_id), (7, 9));
     }
 }
@@ -179,12 +141,7 @@ fn no_flipped_bit_drops_an_entry_that_another_record_follows() {
 #[test]
 fn missing_parts_are_refused() {
     let mut segments = Segments::new();
-    segments
-        .entry(2, 1, b"a")
-        .cut()
-        .entry(2, 2, b"b")
-        .cut()
-        .entry(2, 3, b"c");
+    segments.entry(2, 1, b"a").cut().entry(2, 2, b"b").cut().entry(2, 3, b"c");
     let mut without_middle = segments.clone();
     without_middle.files.remove(1);
     assert!(without_middle.error(0).contains("checksum"));
@@ -199,16 +156,8 @@ fn missing_parts_are_refused() {
 #[test]
 fn a_snapshot_from_the_leader_replaces_the_log() {
     let mut segments = Segments::new();
-    segments
-        .entry(2, 1, b"a")
-        .entry(2, 2, b"stale")
-        .entry(2, 3, b"stale")
-        .snapshot(3, 2);
-    assert_eq!(
-        segments.read(1).unwrap().0.end,
-        at(2, 3),
-        "Raft has not accepted it"
-    );
+    segments.entry(2, 1, b"a").entry(2, 2, b"stale").entry(2, 3, b"stale").snapshot(3, 2);
+    assert_eq!(segments.read(1).unwrap().0.end, at(2, 3), "Raft has not accepted it");
     segments.state(3, 2);
     assert!(segments.error(1).contains("installed a snapshot"));
     let (summary, tail) = segments.read(2).unwrap();
@@ -231,12 +180,8 @@ impl Segments {
     fn write(&self, directory: &Path, bytes: usize) {
         for (number, content) in self.files.iter().enumerate() {
             let is_newest = number + 1 == self.files.len();
-            let mut content = content[..if is_newest {
-                bytes.min(content.len())
-            } else {
-                content.len()
-            }]
-                .to_vec();
+            let mut content =
+                content[..if is_newest { bytes.min(content.len()) } else { content.len() }].to_vec();
             content.resize(content.len() + 1024, 0);
             std::fs::write(directory.join(format!("{number:016x}-{:016x}.wal", 0)), content).unwrap();
         }
@@ -288,30 +233,20 @@ fn a_follower_stops_at_a_gap_and_trusts_only_the_current_term() {
     };
     let mut segments = Segments::new();
     segments.entry(2, 5, b"a").state(2, 4);
-    assert!(matches!(
-        follow(&segments, 4).next_entry(),
-        Err(Fault::Unusable { .. })
-    ));
+    assert!(matches!(follow(&segments, 4).next_entry(), Err(Fault::Unusable { .. })));
     let mut follower = follow(&segments, 5);
     for (term, is_committed) in [(1, false), (3, false), (2, true)] {
         follower.was_applied(5, term);
         assert_eq!(follower.next_entry().unwrap().is_some(), is_committed);
     }
     segments.snapshot(3, 5).state(3, 5);
-    assert!(matches!(
-        follow(&segments, 5).next_entry(),
-        Err(Fault::Unusable { .. })
-    ));
+    assert!(matches!(follow(&segments, 5).next_entry(), Err(Fault::Unusable { .. })));
 }
 
 #[test]
 fn a_snapshot_of_the_own_log_above_the_database_is_routine() {
     let mut segments = Segments::new();
-    segments
-        .entry(2, 1, b"a")
-        .entry(2, 2, b"b")
-        .state(2, 2)
-        .snapshot(2, 2);
+    segments.entry(2, 1, b"a").entry(2, 2, b"b").state(2, 2).snapshot(2, 2);
     let (summary, tail) = segments.read(1).unwrap();
     assert_eq!((summary.committed, summary.complete_after, tail.len()), (2, 0, 1));
 }

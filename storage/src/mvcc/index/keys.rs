@@ -62,13 +62,7 @@ impl Clone for PackedKeys {
     fn clone(&self) -> Self {
         let mut text = Vec::with_capacity(self.text.len() + SLACK_TEXT_BYTES);
         text.extend_from_slice(&self.text);
-        Self {
-            text,
-            prefix_len: self.prefix_len,
-            len: self.len,
-            heads: self.heads,
-            ends: self.ends,
-        }
+        Self { text, prefix_len: self.prefix_len, len: self.len, heads: self.heads, ends: self.ends }
     }
 }
 
@@ -256,18 +250,12 @@ impl PackedKeys {
     pub(crate) fn check(&self) {
         assert!(self.prefix_len <= PREFIX_BYTES_MAX, "prefix over its bound");
         let end = self.suffix_start(self.len);
-        assert!(
-            self.heads[self.len..].iter().all(|head| *head == FREE),
-            "stale head"
-        );
+        assert!(self.heads[self.len..].iter().all(|head| *head == FREE), "stale head");
         assert!(self.ends[self.len..].iter().all(|end| *end == 0), "stale end");
         assert_eq!(end, self.text.len(), "text behind the last suffix");
         for at in 0..self.len() {
             assert_eq!(self.heads[at], head_of(self.suffix(at)), "wrong head");
-            assert!(
-                at == 0 || self.suffix(at - 1) < self.suffix(at),
-                "keys out of order"
-            );
+            assert!(at == 0 || self.suffix(at - 1) < self.suffix(at), "keys out of order");
         }
     }
 
@@ -290,13 +278,7 @@ impl PackedKeys {
         let mut text = Vec::with_capacity(prefix_len + suffixes_len);
         text.extend_from_slice(front);
         text.extend_from_slice(back);
-        Self {
-            text,
-            prefix_len,
-            len: 0,
-            heads: [FREE; KEYS_MAX],
-            ends: [0; KEYS_MAX],
-        }
+        Self { text, prefix_len, len: 0, heads: [FREE; KEYS_MAX], ends: [0; KEYS_MAX] }
     }
 
     fn push_suffix(&mut self, front: &[u8], back: &[u8]) {

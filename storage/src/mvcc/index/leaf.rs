@@ -36,11 +36,7 @@ const IN_ORDER: [u8; LEAF_KEYS_MAX] = {
 
 impl Default for Leaf {
     fn default() -> Self {
-        Self {
-            keys: PackedKeys::default(),
-            places: IN_ORDER,
-            metas: [PackedMeta::default(); LEAF_KEYS_MAX],
-        }
+        Self { keys: PackedKeys::default(), places: IN_ORDER, metas: [PackedMeta::default(); LEAF_KEYS_MAX] }
     }
 }
 
@@ -127,11 +123,7 @@ impl Leaf {
         let (left, right) = (in_order(left), in_order(right));
         self.metas = left;
         self.places = IN_ORDER;
-        Self {
-            keys: self.keys.split_off(at),
-            places: IN_ORDER,
-            metas: right,
-        }
+        Self { keys: self.keys.split_off(at), places: IN_ORDER, metas: right }
     }
 
     /// Appends the entries of `other`, whose keys must all be greater than those of this leaf.
@@ -146,9 +138,9 @@ impl Leaf {
 
     /// The number and size of the live keys before position `at`.
     pub(crate) fn sum_before(&self, at: usize) -> Sum {
-        self.places[..at].iter().fold(Sum::default(), |sum, place| {
-            sum + self.metas[usize::from(*place)].sum()
-        })
+        self.places[..at]
+            .iter()
+            .fold(Sum::default(), |sum, place| sum + self.metas[usize::from(*place)].sum())
     }
 
     /// The number and size of all live keys in the leaf.
@@ -181,19 +173,13 @@ impl PackedMeta {
     fn sum(self) -> Sum {
         // Written without a branch: whether a key is live cannot be predicted while a range is being deleted.
         let live = u64::from(self.bytes_and_live >> 31);
-        Sum {
-            live,
-            bytes: u64::from(self.bytes_and_live & !LIVE_BIT) * live,
-        }
+        Sum { live, bytes: u64::from(self.bytes_and_live & !LIVE_BIT) * live }
     }
 }
 
 impl From<KeyMeta> for PackedMeta {
     fn from(meta: KeyMeta) -> Self {
-        assert!(
-            meta.bytes < LIVE_BIT,
-            "a record is smaller than 2 GiB, as any protobuf message is"
-        );
+        assert!(meta.bytes < LIVE_BIT, "a record is smaller than 2 GiB, as any protobuf message is");
         Self {
             create: meta.create,
             modified_main: meta.modified.main,

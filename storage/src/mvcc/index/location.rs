@@ -12,11 +12,7 @@ use crate::sys::prefetch::prefetch;
 
 /// Number of live keys below which the tree is assumed to fit in the CPU caches. It is 1 in tests, so that
 /// their small trees exercise this code too.
-const LARGE_FROM_KEYS: u64 = if cfg!(any(test, feature = "testing")) {
-    1
-} else {
-    20_000
-};
+const LARGE_FROM_KEYS: u64 = if cfg!(any(test, feature = "testing")) { 1 } else { 20_000 };
 
 /// Maximum number of inner levels that a location can describe. A billion keys need five.
 const LEVELS_MAX: usize = 7;
@@ -85,11 +81,7 @@ impl IndexRoot {
         match location.entry.map(usize::from) {
             Some(entry) => leaf.keys.is(entry, key).then(|| Some(leaf.meta(entry))),
             // A key that sorts between two keys of this leaf cannot be in another leaf.
-            None => leaf
-                .keys
-                .search(key)
-                .is_err_and(|at| 0 < at && at < leaf.len())
-                .then_some(None),
+            None => leaf.keys.search(key).is_err_and(|at| 0 < at && at < leaf.len()).then_some(None),
         }
     }
 

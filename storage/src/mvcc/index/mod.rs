@@ -90,9 +90,7 @@ impl Index {
     pub fn bulk_load(entries: impl IntoIterator<Item = (Bytes, KeyMeta)>) -> Self {
         let node = bulk::load(entries.into_iter());
         let sum = node.sum();
-        Self {
-            root: IndexRoot { node, sum },
-        }
+        Self { root: IndexRoot { node, sum } }
     }
 
     /// Returns a tree that begins as `root`, and shares each node with it until that node is changed.
@@ -146,11 +144,7 @@ impl Index {
             self.root.node = Arc::clone(&only.node);
         }
         self.root.sum = self.root.sum - Sum::of(removed);
-        debug_assert_eq!(
-            self.root.sum,
-            self.root.node.sum(),
-            "the totals of the index are wrong"
-        );
+        debug_assert_eq!(self.root.sum, self.root.node.sum(), "the totals of the index are wrong");
         removed
     }
 
@@ -172,10 +166,7 @@ impl Index {
 
 impl Default for IndexRoot {
     fn default() -> Self {
-        Self {
-            node: Arc::new(Node::Leaf(Leaf::default())),
-            sum: Sum::default(),
-        }
+        Self { node: Arc::new(Node::Leaf(Leaf::default())), sum: Sum::default() }
     }
 }
 
@@ -249,10 +240,7 @@ impl Sum {
     /// The contribution of one entry to the totals, which is zero for a tombstone.
     fn of(meta: Option<KeyMeta>) -> Self {
         match meta {
-            Some(meta) if meta.live => Self {
-                live: 1,
-                bytes: u64::from(meta.bytes),
-            },
+            Some(meta) if meta.live => Self { live: 1, bytes: u64::from(meta.bytes) },
             _ => Self::default(),
         }
     }
@@ -262,10 +250,7 @@ impl Add for Sum {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        Self {
-            live: self.live + other.live,
-            bytes: self.bytes + other.bytes,
-        }
+        Self { live: self.live + other.live, bytes: self.bytes + other.bytes }
     }
 }
 
@@ -273,9 +258,6 @@ impl Sub for Sum {
     type Output = Self;
 
     fn sub(self, other: Self) -> Self {
-        Self {
-            live: self.live - other.live,
-            bytes: self.bytes - other.bytes,
-        }
+        Self { live: self.live - other.live, bytes: self.bytes - other.bytes }
     }
 }

@@ -96,10 +96,7 @@ impl Child {
 
 impl Clone for Inner {
     fn clone(&self) -> Self {
-        Self {
-            separators: self.separators.clone(),
-            children: clone_with_slack(&self.children),
-        }
+        Self { separators: self.separators.clone(), children: clone_with_slack(&self.children) }
     }
 }
 
@@ -126,9 +123,7 @@ impl Inner {
 
     /// The number and size of the live keys in the children before position `at`.
     pub(crate) fn sum_before(&self, at: usize) -> Sum {
-        self.children[..at]
-            .iter()
-            .fold(Sum::default(), |sum, child| sum + child.sum)
+        self.children[..at].iter().fold(Sum::default(), |sum, child| sum + child.sum)
     }
 
     /// Inserts the right half of child `at`, which was split, after that child. If this node has no room, it
@@ -170,10 +165,7 @@ impl Inner {
         self.children.truncate(at);
         self.children.shrink_to(at + at / 8);
         let right = Self { separators, children };
-        Split {
-            separator,
-            right: Arc::new(Node::Inner(right)),
-        }
+        Split { separator, right: Arc::new(Node::Inner(right)) }
     }
 
     /// Appends the children of `other`, whose keys must all be at or above `separator`.

@@ -59,11 +59,7 @@ impl IndexRoot {
             children.push(child);
             // Sampling skips `stride` bytes at a time, so it finds every child that is at least that large.
             let is_probing = children.len() as u64 >= STEPS;
-            let stride = if is_probing {
-                total.bytes.div_ceil(STEPS)
-            } else {
-                0
-            };
+            let stride = if is_probing { total.bytes.div_ceil(STEPS) } else { 0 };
             offset = bytes.end.max(offset + stride);
         }
         (total, children)
@@ -93,11 +89,7 @@ impl IndexRoot {
 
     /// Returns the usage of a prefix or key, and the range of byte offsets that its records cover.
     fn measure(&self, name: &[u8], is_prefix: bool) -> (Usage, std::ops::Range<u64>) {
-        let end = if is_prefix {
-            prefix_end(name)
-        } else {
-            Some([name, &[0]].concat())
-        };
+        let end = if is_prefix { prefix_end(name) } else { Some([name, &[0]].concat()) };
         let before = read::sum_below(&self.node, name);
         let through = end.map_or(self.sum, |end| read::sum_below(&self.node, &end));
         let usage = Usage {
@@ -193,10 +185,7 @@ mod tests {
     fn a_child_above_a_given_size_is_found_among_a_thousand_smaller_ones() {
         for large in 700..710 {
             let keys = (0..1000).map(|number| {
-                (
-                    format!("/{number:04}/k").into_bytes(),
-                    if number == large { 80 } else { 30 },
-                )
+                (format!("/{number:04}/k").into_bytes(), if number == large { 80 } else { 30 })
             });
             let children = index(&keys.collect()).large_children(b"/", 80, 1000);
             assert!(children.iter().any(|child| child.bytes == 80), "{large}");

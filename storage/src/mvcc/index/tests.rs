@@ -55,10 +55,7 @@ fn check_node(
             assert_eq!(leaf.keys.len(), leaf.len(), "as many records as keys");
             assert!(leaf.len() <= LEAF_KEYS_MAX, "leaf over its bound");
             assert!(leaf.len() > 0 || depth == 0, "empty leaf");
-            assert!(
-                leaf.len() <= 1 || leaf.keys.text_len() <= TEXT_BYTES_MAX,
-                "leaf over its bytes"
-            );
+            assert!(leaf.len() <= 1 || leaf.keys.text_len() <= TEXT_BYTES_MAX, "leaf over its bytes");
             if leaf.len() > 0 {
                 assert!(least.is_none_or(|least| leaf.keys.key(0).as_slice() >= least));
                 assert!(bound.is_none_or(|bound| leaf.keys.key(leaf.len() - 1).as_slice() < bound));
@@ -69,11 +66,7 @@ fn check_node(
             inner.separators.check();
             let count = inner.children.len();
             assert!((2..=CHILDREN_MAX).contains(&count), "{count} children");
-            assert_eq!(
-                inner.separators.len() + 1,
-                count,
-                "one separator between each two"
-            );
+            assert_eq!(inner.separators.len() + 1, count, "one separator between each two");
             let mut total = Sum::default();
             for (at, child) in inner.children.iter().enumerate() {
                 let left = at.checked_sub(1).map(|at| inner.separators.key(at));
@@ -118,11 +111,7 @@ fn entries(
     let mut found = Vec::new();
     let visit = |key: &[u8], meta: &KeyMeta| {
         found.push((key.to_vec(), *meta));
-        if found.len() >= limit {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        if found.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     if reverse {
         root.for_each_rev(start, end, visit);
@@ -144,11 +133,7 @@ fn compare_range(root: &IndexRoot, model: &Model, start: &[u8], end: Option<&[u8
     };
     let live = || range.iter().filter(|(_, meta)| meta.live);
     assert_eq!(root.count(start, end), live().count() as u64, "count");
-    assert_eq!(
-        root.bytes(start, end),
-        live().map(|(_, meta)| u64::from(meta.bytes)).sum::<u64>(),
-        "bytes"
-    );
+    assert_eq!(root.bytes(start, end), live().map(|(_, meta)| u64::from(meta.bytes)).sum::<u64>(), "bytes");
     let expected: Vec<_> = range.iter().take(limit).cloned().collect();
     assert_eq!(entries(root, start, end, limit, false), expected, "ascending");
     let expected: Vec<_> = range.iter().rev().take(limit).cloned().collect();
@@ -220,15 +205,9 @@ impl Run {
             Order::Up => (0..self.count).collect(),
             Order::Down => (0..self.count).rev().collect(),
             // 1,009 is prime and above every count: each number once.
-            Order::Scattered => (0..1009)
-                .map(|at| at * 607 % 1009)
-                .filter(|&n| n < self.count)
-                .collect(),
+            Order::Scattered => (0..1009).map(|at| at * 607 % 1009).filter(|&n| n < self.count).collect(),
         };
-        numbers
-            .into_iter()
-            .map(|n| self.family.key(self.from + n))
-            .collect()
+        numbers.into_iter().map(|n| self.family.key(self.from + n)).collect()
     }
 }
 
@@ -284,11 +263,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 fn bulk(model: &Model) -> Index {
-    Index::bulk_load(
-        model
-            .iter()
-            .map(|(key, meta)| (Bytes::copy_from_slice(key), *meta)),
-    )
+    Index::bulk_load(model.iter().map(|(key, meta)| (Bytes::copy_from_slice(key), *meta)))
 }
 
 fn apply(op: Op, index: &mut Index, model: &mut Model, snapshots: &mut Vec<(IndexRoot, Model)>) {
@@ -301,9 +276,7 @@ fn apply(op: Op, index: &mut Index, model: &mut Model, snapshots: &mut Vec<(Inde
         }
         Op::Locate(run, seed) => {
             let keys = run.keys();
-            let located = index
-                .view()
-                .locate(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            let located = index.view().locate(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
             // New keys among them move others away from where they were found.
             for ((at, key), location) in keys.into_iter().enumerate().zip(located) {
                 let meta = meta(seed + at as u64, !(seed + at as u64).is_multiple_of(4));
@@ -326,12 +299,7 @@ fn apply(op: Op, index: &mut Index, model: &mut Model, snapshots: &mut Vec<(Inde
         }
         Op::RemoveRange(a, b) => {
             let inside = |key: &Vec<u8>| *key >= a && *key < b;
-            for key in model
-                .keys()
-                .filter(|key| inside(key))
-                .cloned()
-                .collect::<Vec<_>>()
-            {
+            for key in model.keys().filter(|key| inside(key)).cloned().collect::<Vec<_>>() {
                 assert_eq!(index.remove(&key), model.remove(&key));
             }
         }
@@ -406,20 +374,10 @@ fn filled(numbers: impl Iterator<Item = u64>) -> (Index, Model) {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
 fn three_levels_hold_what_was_put_in_any_order() {
     const KEYS: u64 = 1 << 15;
-    for numbers in [
-        (0..KEYS).collect::<Vec<_>>(),
-        (0..KEYS).rev().collect(),
-        scattered(KEYS).collect(),
-    ] {
+    for numbers in [(0..KEYS).collect::<Vec<_>>(), (0..KEYS).rev().collect(), scattered(KEYS).collect()] {
         let (mut index, model) = filled(numbers.iter().copied());
         compare_all(index.view(), &model);
-        compare_range(
-            index.view(),
-            &model,
-            &numbered(77),
-            Some(&numbered(KEYS - 77)),
-            usize::MAX,
-        );
+        compare_range(index.view(), &model, &numbered(77), Some(&numbered(KEYS - 77)), usize::MAX);
         let before = index.root();
         for number in &numbers {
             assert!(index.remove(&numbered(*number)).is_some());
@@ -478,19 +436,12 @@ fn a_write_copies_its_path_and_a_miss_copies_nothing() {
     let mut index = filled(scattered(1 << 13)).0;
     let before = index.root();
     assert_eq!(index.remove(b"/registry/absent"), None);
-    assert!(
-        Arc::ptr_eq(&before.node, &index.view().node),
-        "a miss copied the root"
-    );
+    assert!(Arc::ptr_eq(&before.node, &index.view().node), "a miss copied the root");
     index.insert(&numbered(5), meta(9, true));
     let copied = nodes_not_shared(&before, index.view());
     assert_eq!(copied, 3, "a replaced record copies one node per level");
     index.insert(&numbered(5), meta(10, true));
-    assert_eq!(
-        nodes_not_shared(&before, index.view()),
-        copied,
-        "the path is copied once"
-    );
+    assert_eq!(nodes_not_shared(&before, index.view()), copied, "the path is copied once");
 }
 
 #[test]
@@ -544,29 +495,13 @@ fn keys_as_large_as_a_request_do_not_burden_their_neighbours() {
 fn each_leaf(node: &Node, visit: &mut dyn FnMut(usize, usize)) {
     match node {
         Node::Leaf(leaf) => visit(leaf.len(), leaf.keys.text_len()),
-        Node::Inner(inner) => inner
-            .children
-            .iter()
-            .for_each(|child| each_leaf(&child.node, visit)),
+        Node::Inner(inner) => inner.children.iter().for_each(|child| each_leaf(&child.node, visit)),
     }
 }
 
 #[test]
 fn bulk_load_of_any_length_gives_a_sound_tree() {
-    for keys in [
-        0,
-        1,
-        2,
-        55,
-        56,
-        57,
-        112,
-        113,
-        56 * 56,
-        56 * 56 + 1,
-        56 * 56 + 57,
-        20_000,
-    ] {
+    for keys in [0, 1, 2, 55, 56, 57, 112, 113, 56 * 56, 56 * 56 + 1, 56 * 56 + 57, 20_000] {
         let model: Model = (0..keys).map(|n| (numbered(n), meta(n, n % 3 != 0))).collect();
         compare_all(bulk(&model).view(), &model);
     }
@@ -588,26 +523,16 @@ fn memory_per_key_stays_near_its_record() {
 
 #[test]
 fn a_key_that_has_not_moved_is_where_it_was_found() {
-    let run = Run {
-        family: Family(2),
-        from: 0,
-        count: 1000,
-        order: Order::Scattered,
-    };
+    let run = Run { family: Family(2), from: 0, count: 1000, order: Order::Scattered };
     let keys = run.keys();
     let mut index = Index::new();
     for (at, key) in keys.iter().enumerate() {
         index.insert(key, meta(at as u64, true));
     }
-    let located = index
-        .view()
-        .locate(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    let located = index.view().locate(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
     for (at, (key, location)) in keys.iter().zip(located).enumerate() {
         let location = location.expect("it is there");
-        assert_eq!(
-            index.view().get_at(location, key),
-            Some(Some(meta(at as u64, true)))
-        );
+        assert_eq!(index.view().get_at(location, key), Some(Some(meta(at as u64, true))));
         assert_eq!(index.view().get_at(location, b"/registry/pods/default"), None);
     }
 }

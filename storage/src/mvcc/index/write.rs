@@ -62,11 +62,7 @@ pub(super) fn insert(node: &mut Arc<Node>, path: &[u8], key: &[u8], meta: KeyMet
 }
 
 fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
-    let mut inserted = Inserted {
-        old: None,
-        split: None,
-        placed: true,
-    };
+    let mut inserted = Inserted { old: None, split: None, placed: true };
     let at = match leaf.keys.search(key) {
         Ok(at) => {
             inserted.old = Some(leaf.replace(at, meta));
@@ -88,10 +84,7 @@ fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
     } else if at == 0 {
         let separator = separator_before(key, &leaf.keys.key(0));
         let full = std::mem::replace(leaf, Leaf::from_ascending(&[(key, meta)]));
-        inserted.split = Some(Split {
-            separator,
-            right: Arc::new(Node::Leaf(full)),
-        });
+        inserted.split = Some(Split { separator, right: Arc::new(Node::Leaf(full)) });
     } else {
         // A large key gets a leaf of its own, so that its neighbours can be copied without it.
         let large = key.len() > TEXT_BYTES_MAX / 2;
@@ -119,11 +112,7 @@ fn insert_into_leaf(leaf: &mut Leaf, key: &[u8], meta: KeyMeta) -> Inserted {
 /// Compared with a split at the new key, this lowers the peak memory of a migration from etcd by 16%. In
 /// return, a load of 10 million ascending keys takes 5% more memory and 15% more CPU time.
 fn join_other_half(parent: &mut Inner, at: usize, key: &[u8]) {
-    let left = if parent.child_of(key) == at {
-        Some(at + 1)
-    } else {
-        at.checked_sub(1)
-    };
+    let left = if parent.child_of(key) == at { Some(at + 1) } else { at.checked_sub(1) };
     if let Some(left) = left
         && let [one, next, ..] = &parent.children[left..]
         && let (Node::Leaf(one), Node::Leaf(next)) = (&*one.node, &*next.node)
@@ -136,10 +125,7 @@ fn join_other_half(parent: &mut Inner, at: usize, key: &[u8]) {
 
 fn split_leaf(leaf: &mut Leaf, at: usize) -> Split {
     let separator = separator_before(&leaf.keys.key(at - 1), &leaf.keys.key(at));
-    Split {
-        separator,
-        right: Arc::new(Node::Leaf(leaf.split_off(at))),
-    }
+    Split { separator, right: Arc::new(Node::Leaf(leaf.split_off(at))) }
 }
 
 /// Removes `key` from the subtree of `node`. The caller has made sure that it is there: a miss would copy the

@@ -41,9 +41,7 @@ impl RangeSize {
             count: result.count,
             more: result.more,
             records: result.kvs.len() as u64,
-            delimited_bytes: lengths()
-                .map(|bytes| (bytes + varint_len(bytes as u64)) as u64)
-                .sum(),
+            delimited_bytes: lengths().map(|bytes| (bytes + varint_len(bytes as u64)) as u64).sum(),
             largest_record: lengths().max().unwrap_or(0),
         }
     }
@@ -114,11 +112,7 @@ impl<R: Records> Reading<'_, R> {
             }
         }
         size.more = more;
-        size.count = if scan.is_finished() {
-            visible
-        } else {
-            self.count(scan.span, scan.at, read)?
-        };
+        size.count = if scan.is_finished() { visible } else { self.count(scan.span, scan.at, read)? };
         Ok(size)
     }
 }
@@ -134,11 +128,7 @@ impl Cursor {
         limits: SortLimits,
         read: &mut RangeRead,
     ) -> Result<Vec<Bytes>, Fault> {
-        let limit = if range.count_only {
-            0
-        } else {
-            limit_of(range).unwrap_or(usize::MAX)
-        };
+        let limit = if range.count_only { 0 } else { limit_of(range).unwrap_or(usize::MAX) };
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while self.returned < limit {
             self.refill(reading, range, bytes_max.saturating_sub(bytes), limits, read)?;
@@ -159,11 +149,7 @@ impl Cursor {
         }
         reading.load(&mut batch, read)?;
         let records = batch.iter_mut().filter_map(|found| found.kv.take());
-        Ok(if range.keys_only {
-            records.map(blank).collect()
-        } else {
-            records.collect()
-        })
+        Ok(if range.keys_only { records.map(blank).collect() } else { records.collect() })
     }
 
     /// Finds more keys if none is pending, unless the result has ended. A scan at an older revision has to
@@ -180,23 +166,17 @@ impl Cursor {
             return Ok(());
         }
         if range.sort_target != SortTarget::Key {
-            self.pending
-                .extend(self.sorter.next(reading, range, limits, read)?);
+            self.pending.extend(self.sorter.next(reading, range, limits, read)?);
             return Ok(());
         }
         let mut scan = Scan::of(reading, range);
         scan.encode_keys = range.keys_only;
-        scan.keep_bytes = if range.keys_only {
-            keep_bytes.min(BATCH_KEY_BYTES)
-        } else {
-            keep_bytes
-        };
+        scan.keep_bytes = if range.keys_only { keep_bytes.min(BATCH_KEY_BYTES) } else { keep_bytes };
         (scan.last, scan.finished) = (self.last_key.take(), self.is_scanned);
         while self.pending.is_empty()
             && let Some(batch) = scan.next(read)?
         {
-            self.pending
-                .extend(batch.into_iter().filter(|found| found.matches(range)));
+            self.pending.extend(batch.into_iter().filter(|found| found.matches(range)));
         }
         (self.last_key, self.is_scanned) = (scan.last, scan.finished);
         Ok(())

@@ -28,11 +28,7 @@ impl Replaced {
         if self.entries.is_empty() {
             self.first = revision;
         }
-        assert_eq!(
-            self.place_of(revision),
-            Some(self.entries.len()),
-            "a change was not recorded"
-        );
+        assert_eq!(self.place_of(revision), Some(self.entries.len()), "a change was not recorded");
         self.entries.push(old);
     }
 

@@ -101,10 +101,7 @@ impl<'a> Span<'a> {
     /// Bytes of the records of live keys.
     pub fn bytes(&self, root: &IndexRoot) -> u64 {
         match self {
-            Self::Key(key) => root
-                .get(key)
-                .filter(|meta| meta.live)
-                .map_or(0, |meta| meta.bytes.into()),
+            Self::Key(key) => root.get(key).filter(|meta| meta.live).map_or(0, |meta| meta.bytes.into()),
             Self::From(start, Some(end)) if end <= start => 0,
             Self::From(start, end) => root.bytes(start, *end),
         }
@@ -137,11 +134,7 @@ fn budgeted(
     mut visit: impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()>,
 ) -> impl FnMut(&[u8], &KeyMeta) -> ControlFlow<()> {
     move |key, meta| {
-        if budget::step() {
-            visit(key, meta)
-        } else {
-            ControlFlow::Break(())
-        }
+        if budget::step() { visit(key, meta) } else { ControlFlow::Break(()) }
     }
 }
 
@@ -321,11 +314,8 @@ impl<R: Records> Reading<'_, R> {
             found.truncate(wanted);
             // A sort by metadata loads only the records that its limit keeps.
             let loads_all = by_key || by_value || limit.is_none() || scan.encode_keys;
-            held += if loads_all {
-                loaded_bytes(&found[before..])
-            } else {
-                FOUND_BYTES * (found.len() - before)
-            };
+            held +=
+                if loads_all { loaded_bytes(&found[before..]) } else { FOUND_BYTES * (found.len() - before) };
             if held > *allowance {
                 return Ok(None);
             }
@@ -338,11 +328,7 @@ impl<R: Records> Reading<'_, R> {
             }
         }
         // etcd's `count` ignores the limit, so a scan that stopped early has not counted all keys.
-        read.result.count = if scan.is_finished() {
-            visible
-        } else {
-            self.count(span, at, &mut read)?
-        };
+        read.result.count = if scan.is_finished() { visible } else { self.count(span, at, &mut read)? };
         if !by_key {
             self.sort(&mut found, range, &mut read)?;
         }
@@ -358,11 +344,7 @@ impl<R: Records> Reading<'_, R> {
         // Not `into_iter`: collecting that reuses the allocation of all candidates for the few that are
         // returned.
         let reply = found.iter_mut().filter_map(|found| found.kv.take());
-        read.result.kvs = if range.keys_only {
-            reply.map(blank).collect()
-        } else {
-            reply.collect()
-        };
+        read.result.kvs = if range.keys_only { reply.map(blank).collect() } else { reply.collect() };
         Ok(Some(read))
     }
 
@@ -373,14 +355,10 @@ impl<R: Records> Reading<'_, R> {
             return Ok(earlier.map_or_else(|| span.count(self.root), Earlier::keys));
         }
         let now = span.count(self.root);
-        let changes_max = usize::try_from(now)
-            .unwrap_or(usize::MAX)
-            .saturating_mul(CHANGES_PER_KEY);
+        let changes_max = usize::try_from(now).unwrap_or(usize::MAX).saturating_mul(CHANGES_PER_KEY);
         let changes_max = changes_max.saturating_add(BATCH_KEYS);
         if let Some(change) = self.records.count_change(at, self.present, span, changes_max) {
-            return Ok(now
-                .checked_add_signed(-change)
-                .expect("no count was ever negative"));
+            return Ok(now.checked_add_signed(-change).expect("no count was ever negative"));
         }
         let mut scan = Scan::new(self, span, at, false);
         scan.counts_only = true;
@@ -584,17 +562,10 @@ impl<'a, 'r, R: Records> Scan<'a, 'r, R> {
         let visit = |key: &[u8], meta: &KeyMeta| {
             let was_there = counts_only && meta.live && meta.create <= at;
             if meta.modified.main > at && !was_there {
-                seen.push(Seen::Newer(Newest {
-                    modified: meta.modified,
-                    create: meta.create,
-                }));
+                seen.push(Seen::Newer(Newest { modified: meta.modified, create: meta.create }));
             } else if meta.live {
                 let blanked = keys_only.then(|| key_only(key, meta));
-                let kv = if encode_keys {
-                    blanked.map(|pair| pair.to_bytes())
-                } else {
-                    None
-                };
+                let kv = if encode_keys { blanked.map(|pair| pair.to_bytes()) } else { None };
                 key_bytes += kv.as_ref().map_or(0, Bytes::len);
                 seen.push(Seen::Alive(Found {
                     create: meta.create,

@@ -36,10 +36,7 @@ impl SortLimits {
     /// Limits under which a pass uses about `scratch_bytes` and selects at most `entries_max` entries.
     /// A pass always selects at least one.
     pub fn new(entries_max: usize, scratch_bytes: usize) -> Self {
-        Self {
-            entries_max: entries_max.min(scratch_bytes / CANDIDATE_BYTES).max(1),
-            scratch_bytes,
-        }
+        Self { entries_max: entries_max.min(scratch_bytes / CANDIDATE_BYTES).max(1), scratch_bytes }
     }
 
     /// The most entries that one pass selects.
@@ -91,11 +88,7 @@ impl Candidate {
                 // Copied, because a record can keep a much larger shared buffer alive.
                 let kv = found.kv.as_deref().and_then(KeyValue::decode);
                 let value = kv.unwrap_or_default().value.into();
-                if descends {
-                    SortKey::ValueDescending(Reverse(value))
-                } else {
-                    SortKey::Value(value)
-                }
+                if descends { SortKey::ValueDescending(Reverse(value)) } else { SortKey::Value(value) }
             }
         };
         Self {
@@ -183,12 +176,7 @@ impl Sorter {
     ) -> Result<(), Fault> {
         let limit = limit_of(range).unwrap_or(usize::MAX);
         limits.entries_max = limits.entries_max.min(limit - self.total);
-        let mut smallest = Smallest {
-            limits,
-            heap: BinaryHeap::new(),
-            bytes: 0,
-            evicted: None,
-        };
+        let mut smallest = Smallest { limits, heap: BinaryHeap::new(), bytes: 0, evicted: None };
         let wanted = candidates_max(range);
         let mut scan = Scan::of(reading, range);
         let mut position = 0;

@@ -16,11 +16,7 @@ pub(super) fn allocate(file: &File, length: u64) -> io::Result<()> {
 /// Frees the blocks of `bytes` from `offset` on, and keeps the file's length.
 pub(super) fn make_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     let end = offset.checked_add(bytes).ok_or(io::ErrorKind::InvalidInput)?;
-    fallocate(
-        file,
-        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-        offset..end,
-    )
+    fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset..end)
 }
 
 /// Rejects an offset or length above `i64::MAX`. rustix would pass it on as a negative number, and the
@@ -33,10 +29,7 @@ fn checked_offset(offset: u64) -> io::Result<u64> {
 /// Allocates the blocks of `bytes` if `mode` is empty, and otherwise changes them as `mode` specifies.
 fn fallocate(file: &File, mode: FallocateFlags, bytes: Range<u64>) -> io::Result<()> {
     use rustix::io::{Errno, retry_on_intr};
-    let (start, length) = (
-        checked_offset(bytes.start)?,
-        checked_offset(bytes.end - bytes.start)?,
-    );
+    let (start, length) = (checked_offset(bytes.start)?, checked_offset(bytes.end - bytes.start)?);
     retry_on_intr(|| rustix::fs::fallocate(file, mode, start, length)).map_err(|errno| match errno {
         // Kernels and file systems report a lack of support in several ways.
         Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM => io::ErrorKind::Unsupported.into(),

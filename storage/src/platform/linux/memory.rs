@@ -48,35 +48,20 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, format!("{content}\n")).unwrap();
         }
-        lowest_limit(
-            root.path(),
-            &ProcessCGroups::from_read(groups.as_bytes()).unwrap().0,
-        )
+        lowest_limit(root.path(), &ProcessCGroups::from_read(groups.as_bytes()).unwrap().0)
     }
 
     #[test]
     fn the_limit_is_the_lowest_of_the_cgroup_and_its_ancestors() {
         let unlimited = ("pod/member/memory.max", "max");
-        assert_eq!(
-            limit("0::/pod/member", &[unlimited, ("other/memory.max", "1")]),
-            None
-        );
-        assert_eq!(
-            limit("0::/pod/member", &[unlimited, ("pod/memory.max", "9")]),
-            Some(9)
-        );
-        assert_eq!(
-            limit("0::/", &[("memory.max", "9"), ("memory.high", "7")]),
-            Some(7)
-        );
+        assert_eq!(limit("0::/pod/member", &[unlimited, ("other/memory.max", "1")]), None);
+        assert_eq!(limit("0::/pod/member", &[unlimited, ("pod/memory.max", "9")]), Some(9));
+        assert_eq!(limit("0::/", &[("memory.max", "9"), ("memory.high", "7")]), Some(7));
     }
 
     #[test]
     fn a_container_with_version_1_has_its_own_cgroup_at_the_root() {
-        let files = [
-            ("memory/memory.limit_in_bytes", "9"),
-            ("memory/other/memory.limit_in_bytes", "1"),
-        ];
+        let files = [("memory/memory.limit_in_bytes", "9"), ("memory/other/memory.limit_in_bytes", "1")];
         assert_eq!(limit("4:memory:/docker/id\n3:cpu:/other\n0::/", &files), Some(9));
     }
 

@@ -59,10 +59,7 @@ impl Platform for Linux {
     fn open_direct(&self, file: &File) -> io::Result<File> {
         // The file's path may name another file by now.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        File::options()
-            .write(true)
-            .custom_flags(libc::O_DIRECT)
-            .open(path)
+        File::options().write(true).custom_flags(libc::O_DIRECT).open(path)
     }
 
     fn is_open_elsewhere(&self, file: &File) -> Option<bool> {

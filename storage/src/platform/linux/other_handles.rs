@@ -16,9 +16,7 @@ pub(super) fn exist(file: &File) -> Option<bool> {
     let fcntl = |command: libc::c_int, argument: libc::c_int| {
         // SAFETY: the descriptor is open, and these commands take an integer. rustix has no leases.
         let result = unsafe { libc::fcntl(file.as_raw_fd(), command, argument) };
-        (result == 0)
-            .then_some(())
-            .ok_or_else(std::io::Error::last_os_error)
+        (result == 0).then_some(()).ok_or_else(std::io::Error::last_os_error)
     };
     // If another program opens the file during the lease, the kernel signals this process. The default is
     // SIGIO, which would end it. SIGURG is ignored.

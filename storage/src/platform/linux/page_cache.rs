@@ -11,12 +11,7 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 /// Fills `buffer` from the page cache, and returns whether all of it was there. See `RWF_NOWAIT` in
 /// preadv2(2).
 pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
-    match preadv2(
-        file,
-        &mut [IoSliceMut::new(buffer)],
-        offset,
-        ReadWriteFlags::NOWAIT,
-    ) {
+    match preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) {
         Ok(bytes) => Ok(bytes == buffer.len()),
         Err(Errno::AGAIN | Errno::INTR) => Ok(false),
         Err(error) => Err(error.into()),
@@ -26,10 +21,5 @@ pub(super) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> io::Re
 /// Starts to read `bytes` into the page cache.
 pub(super) fn read_ahead(file: &File, bytes: Range<u64>) {
     // This is only advice, and the read that follows reports any error.
-    let _ = fadvise(
-        file,
-        bytes.start,
-        NonZeroU64::new(bytes.end - bytes.start),
-        Advice::WillNeed,
-    );
+    let _ = fadvise(file, bytes.start, NonZeroU64::new(bytes.end - bytes.start), Advice::WillNeed);
 }

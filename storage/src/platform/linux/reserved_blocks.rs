@@ -91,10 +91,7 @@ impl Credentials {
             // `/proc` belongs to the host's root, so its owner shows whether this namespace's root is that
             // user.
             let is_root = geteuid().is_root() && fs::metadata("/proc").ok()?.uid() == 0;
-            return Some(Self {
-                user: is_root.then_some(0),
-                ..Self::default()
-            });
+            return Some(Self { user: is_root.then_some(0), ..Self::default() });
         }
         let groups = getgroups().ok()?.into_iter().chain([getegid()]);
         Some(Self {
@@ -117,9 +114,7 @@ impl Credentials {
             return false;
         };
         let id = |name: &str| {
-            let value = options
-                .split(',')
-                .find_map(|option| option.strip_prefix(name)?.parse().ok());
+            let value = options.split(',').find_map(|option| option.strip_prefix(name)?.parse().ok());
             value.unwrap_or(0u32)
         };
         let (user, group) = (id("resuid="), id("resgid="));
@@ -147,11 +142,7 @@ mod tests {
             (Some(1000), 9, false, [false, true, false, false]),
             (None, 0, false, [false; 4]),
         ] {
-            let process = Credentials {
-                user,
-                groups: vec![group],
-                has_sys_resource,
-            };
+            let process = Credentials { user, groups: vec![group], has_sys_resource };
             let found = ["8:1", "8:17", "0:40", "8:2"].map(|device| process.may_use_reserve(MOUNTS, device));
             assert_eq!(found, expected, "{user:?} {group}");
         }

@@ -37,9 +37,7 @@ fn get_attributes() -> io::Result<libc::sched_attr> {
     // SAFETY: the kernel writes at most `size` bytes, the structure's size. 0 is the calling thread.
     // rustix has no `sched_getattr`.
     let result = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) };
-    (result == 0)
-        .then_some(attributes)
-        .ok_or_else(io::Error::last_os_error)
+    (result == 0).then_some(attributes).ok_or_else(io::Error::last_os_error)
 }
 
 #[cfg(test)]
@@ -52,10 +50,7 @@ mod tests {
         let before = get_attributes().unwrap();
         set_long_slice().unwrap();
         let after = get_attributes().unwrap();
-        assert_eq!(
-            (after.sched_policy, after.sched_nice),
-            (before.sched_policy, before.sched_nice)
-        );
+        assert_eq!((after.sched_policy, after.sched_nice), (before.sched_policy, before.sched_nice));
         // Linux before 6.12 says zero.
         assert!([0, LONGEST_SLICE].contains(&after.sched_runtime));
     }

@@ -72,13 +72,7 @@ mod tests {
     #[test]
     fn a_call_that_always_fails_is_ignored_only_if_it_is_unsupported() {
         let is_ignored = |code: &i32| write_and_wait(|_| Err(io::Error::from_raw_os_error(*code))).is_ok();
-        let mut unsupported = [
-            libc::EPERM,
-            libc::EINVAL,
-            libc::ESPIPE,
-            libc::ENOSYS,
-            libc::EOPNOTSUPP,
-        ];
+        let mut unsupported = [libc::EPERM, libc::EINVAL, libc::ESPIPE, libc::ENOSYS, libc::EOPNOTSUPP];
         unsupported.sort_unstable();
         assert_eq!(ERRNOS.filter(is_ignored).collect::<Vec<_>>(), unsupported);
     }

@@ -20,15 +20,9 @@ pub(super) fn describe(command: &Command, origin: u64) -> Option<Record> {
         Command::DeleteRange(_) => (Cause::Delete, 0, 0),
         Command::Txn(_) => (Cause::Txn, 0, 0),
         Command::LeaseGrant { id, ttl } => (Cause::LeaseGrant, id, ttl),
-        Command::LeaseRevoke {
-            id,
-            expiry_term: None,
-        } => (Cause::LeaseRevoke, id, 0),
+        Command::LeaseRevoke { id, expiry_term: None } => (Cause::LeaseRevoke, id, 0),
         Command::LeaseRevoke { id, .. } => (Cause::LeaseExpiry, id, 0),
-        Command::Alarm {
-            action: AlarmAction::Get,
-            ..
-        } => return None,
+        Command::Alarm { action: AlarmAction::Get, .. } => return None,
         Command::Alarm { .. } | Command::QuotaExceeded { .. } => (Cause::Alarms, 0, 0),
         Command::Auth(ref change) if change.is_about_token_key() => return None,
         Command::Auth(_) => (Cause::Auth, 0, 0),
@@ -44,10 +38,7 @@ pub(super) fn describe(command: &Command, origin: u64) -> Option<Record> {
     Some(Record {
         cause: cause.into(),
         origin,
-        user: command
-            .actor()
-            .map(|actor| actor.name.to_string())
-            .unwrap_or_default(),
+        user: command.actor().map(|actor| actor.name.to_string()).unwrap_or_default(),
         lease,
         ttl,
         ..Record::default()
@@ -62,26 +53,14 @@ impl State {
         }
         // Several members propose the same change, and all but the first have no effect.
         match (change, &mut self.timeline) {
-            (
-                TimelineChange::Begin {
-                    id,
-                    replaces,
-                    time_ms,
-                },
-                timeline,
-            ) if id != 0 && id != replaces && timeline.map_or(0, |timeline| timeline.id) == replaces => {
+            (TimelineChange::Begin { id, replaces, time_ms }, timeline)
+                if id != 0 && id != replaces && timeline.map_or(0, |timeline| timeline.id) == replaces =>
+            {
                 self.hash.add_archive_mark(id);
                 self.hash.add_archive_mark(time_ms);
                 *timeline = Some(Timeline::begin(id, time_ms));
             }
-            (
-                TimelineChange::Seal {
-                    timeline: id,
-                    after,
-                    archived,
-                },
-                Some(timeline),
-            ) if timeline.id == id => {
+            (TimelineChange::Seal { timeline: id, after, archived }, Some(timeline)) if timeline.id == id => {
                 timeline.archived = timeline.archived.max(archived.min(timeline.start.index));
                 if timeline.start.index == after {
                     timeline.seal();
@@ -114,10 +93,7 @@ impl State {
             _ => {}
         }
         let timeline = self.timeline.as_mut()?;
-        let kv_bytes = events
-            .iter()
-            .flat_map(|batch| &batch.events)
-            .map(|event| event.kv.len());
+        let kv_bytes = events.iter().flat_map(|batch| &batch.events).map(|event| event.kv.len());
         let bytes = RECORD_BYTES + record.user.len() + record.auth.len() + 16 * record.alarms.len();
         timeline.change_bytes += (bytes + kv_bytes.sum::<usize>()) as u64;
         record.index = self.applied.map_or(0, |applied| applied.index + 1);
@@ -135,20 +111,15 @@ impl State {
 
     /// Makes `feed` continue at this state, which was loaded from a database.
     pub(in crate::store) fn restart_feed(&self, feed: &Feed) {
-        let (id, start) = self
-            .timeline
-            .map(|timeline| (timeline.id, timeline.start))
-            .unwrap_or_default();
+        let (id, start) = self.timeline.map(|timeline| (timeline.id, timeline.start)).unwrap_or_default();
         // Entries without a record, such as a new leader's, leave nothing to be missed.
         let is_empty = self.timeline.is_some_and(|timeline| timeline.change_bytes == 0);
         feed.restart(id, start, is_empty.then(|| self.member_names()));
     }
 
     fn member_names(&self) -> Vec<MemberName> {
-        let names = self.members.values().map(|member| MemberName {
-            id: member.id,
-            name: member.name.clone(),
-        });
+        let names =
+            self.members.values().map(|member| MemberName { id: member.id, name: member.name.clone() });
         names.collect()
     }
 }

@@ -68,10 +68,7 @@ impl State {
             Command::DeleteRange(delete) => rights()?.delete(delete),
             Command::Txn(txn) => rights()?.txn(txn, &mut lease),
             Command::LeaseGrant { .. } => auth.check_identified(actor),
-            Command::LeaseRevoke {
-                id,
-                expiry_term: None,
-            } => self.authorize_lease(actor, *id),
+            Command::LeaseRevoke { id, expiry_term: None } => self.authorize_lease(actor, *id),
             Command::Auth(change) if change.is_about_token_key() => Ok(()),
             Command::Auth(_) => auth.check_root(actor),
             Command::AsUser { command, .. } => self.authorize(actor, command),
@@ -99,8 +96,7 @@ impl State {
         if !self.auth.is_enabled() || self.leases.attached(id).next().is_none() {
             return Ok(());
         }
-        self.lease_writers
-            .check(&self.leases, id, self.auth.rights(actor)?, actor)
+        self.lease_writers.check(&self.leases, id, self.auth.rights(actor)?, actor)
     }
 
     /// Applies a change to users, roles or the token key.

@@ -19,9 +19,7 @@ const LEASES: i64 = 2;
 
 /// One key from each set of keys that no bound tells apart: the bounds and their successors.
 fn universe() -> impl Iterator<Item = Vec<u8>> {
-    BOUNDS
-        .into_iter()
-        .flat_map(|key| [key.to_vec(), [key, &[0]].concat()])
+    BOUNDS.into_iter().flat_map(|key| [key.to_vec(), [key, &[0]].concat()])
 }
 
 fn selects(key: &[u8], range_end: &[u8], candidate: &[u8]) -> bool {
@@ -67,9 +65,7 @@ impl Model {
             }
             TxnOp::Txn(txn) => {
                 let mut ops = txn.success.iter().chain(&txn.failure);
-                txn.compares
-                    .iter()
-                    .all(|compare| read(&compare.key, &compare.range_end))
+                txn.compares.iter().all(|compare| read(&compare.key, &compare.range_end))
                     && ops.all(|op| self.allows_op(user, op, fixture))
             }
         }
@@ -89,27 +85,17 @@ impl Model {
         match random.below(8) {
             0 | 1 => {
                 roles.insert(role);
-                AuthChange::UserGrantRole {
-                    user: names.0,
-                    role: names.1,
-                }
+                AuthChange::UserGrantRole { user: names.0, role: names.1 }
             }
             2 => {
                 roles.remove(role);
-                AuthChange::UserRevokeRole {
-                    user: names.0,
-                    role: names.1,
-                }
+                AuthChange::UserRevokeRole { user: names.0, role: names.1 }
             }
             3..=5 if !self.permissions.is_empty() => {
                 let place = random.place(self.permissions.len());
                 let held = self.permissions.keys().nth(place).unwrap().clone();
                 self.permissions.remove(&held);
-                AuthChange::RoleRevokePermission {
-                    role: held.0.into(),
-                    key: held.1,
-                    range_end: held.2,
-                }
+                AuthChange::RoleRevokePermission { role: held.0.into(), key: held.1, range_end: held.2 }
             }
             _ => self.grant(role, Access::of(random.below(3) as i32).unwrap(), key, range_end),
         }
@@ -117,18 +103,10 @@ impl Model {
 
     fn grant(&mut self, role: &'static str, access: Access, key: Vec<u8>, range_end: Vec<u8>) -> AuthChange {
         if selects(&key, &range_end, &key) {
-            self.permissions
-                .insert((role, key.clone(), range_end.clone()), access);
+            self.permissions.insert((role, key.clone(), range_end.clone()), access);
         }
-        let permission = Permission {
-            access,
-            key,
-            range_end,
-        };
-        AuthChange::RoleGrantPermission {
-            role: role.into(),
-            permission,
-        }
+        let permission = Permission { access, key, range_end };
+        AuthChange::RoleGrantPermission { role: role.into(), permission }
     }
 }
 
@@ -141,44 +119,22 @@ fn range(random: &mut Random) -> (Bytes, Bytes) {
 fn op(random: &mut Random, depth: u32) -> TxnOp {
     let ((key, range_end), prev_kv) = (range(random), random.chance(1, 3));
     match random.below(6) {
-        0 if depth > 0 => TxnOp::Range(Range {
-            key,
-            range_end,
-            ..Range::default()
-        }),
-        1 => TxnOp::DeleteRange(DeleteRange {
-            key,
-            range_end,
-            prev_kv,
-        }),
+        0 if depth > 0 => TxnOp::Range(Range { key, range_end, ..Range::default() }),
+        1 => TxnOp::DeleteRange(DeleteRange { key, range_end, prev_kv }),
         2 if depth < 3 => {
             let (result, operand) = (CompareResult::Equal, CompareOperand::Version(0));
-            let compare = Compare {
-                key,
-                range_end,
-                result,
-                operand,
-            };
+            let compare = Compare { key, range_end, result, operand };
             // One operation per transaction, because the server rejects two writes to one key before apply.
             let (mut success, mut failure) = (vec![op(random, depth + 1)], Vec::new());
             if random.chance(1, 2) {
                 std::mem::swap(&mut success, &mut failure);
             }
             let compares = Vec::from_iter(random.chance(1, 2).then_some(compare));
-            TxnOp::Txn(Txn {
-                compares,
-                success,
-                failure,
-            })
+            TxnOp::Txn(Txn { compares, success, failure })
         }
         _ => {
             let lease = random.below(LEASES as u64 + 1) as i64;
-            TxnOp::Put(Put {
-                key,
-                prev_kv,
-                lease,
-                ..Put::default()
-            })
+            TxnOp::Put(Put { key, prev_kv, lease, ..Put::default() })
         }
     }
 }
@@ -193,10 +149,7 @@ fn auth(change: AuthChange) -> Command {
 }
 
 fn add_user(user: &str) -> Command {
-    auth(AuthChange::UserAdd {
-        user: user.into(),
-        hash: None,
-    })
+    auth(AuthChange::UserAdd { user: user.into(), hash: None })
 }
 
 fn set_level(level: FeatureLevel) -> Command {
@@ -211,13 +164,7 @@ fn enabled() -> Fixture {
         .chain([ROOT, USERS[0], USERS[1]].map(add_user))
         .chain(ROLES.map(|role| auth(AuthChange::RoleAdd { role: role.into() })))
         .chain((1..=LEASES).map(|id| Command::LeaseGrant { id, ttl: 60 }))
-        .chain(
-            [
-                AuthChange::UserGrantRole { user, role },
-                AuthChange::Enable { token_key: None },
-            ]
-            .map(auth),
-        );
+        .chain([AuthChange::UserGrantRole { user, role }, AuthChange::Enable { token_key: None }].map(auth));
     for command in commands {
         fixture.run(command).unwrap();
     }
@@ -240,15 +187,8 @@ fn permission_decisions_match_a_naive_model() {
             }
             let user = [USERS[0], USERS[0], USERS[1], USERS[2], ROOT][random.place(5)];
             let lease = 1 + random.below(LEASES as u64) as i64;
-            let renewal = fixture
-                .store
-                .reader()
-                .authorize_lease(Some(&Actor::named(user)), lease);
-            assert_eq!(
-                renewal.is_ok(),
-                user == ROOT || model.holds(user, lease, &fixture),
-                "{seed}/{step}"
-            );
+            let renewal = fixture.store.reader().authorize_lease(Some(&Actor::named(user)), lease);
+            assert_eq!(renewal.is_ok(), user == ROOT || model.holds(user, lease, &fixture), "{seed}/{step}");
 
             let op = op(&mut random, 0);
             let expected = user == ROOT || (user != USERS[2] && model.allows_op(user, &op, &fixture));
@@ -260,11 +200,7 @@ fn permission_decisions_match_a_naive_model() {
             };
             let result = fixture.run(as_user(user, command.clone())).map(drop);
             let denial = (!expected).then_some(Denied::Permission.into());
-            assert_eq!(
-                result.err(),
-                denial,
-                "seed {seed}, step {step}: {user} {command:?}"
-            );
+            assert_eq!(result.err(), denial, "seed {seed}, step {step}: {user} {command:?}");
             counts[usize::from(expected)] += usize::from(user != ROOT);
         }
     }
@@ -275,18 +211,10 @@ fn permission_decisions_match_a_naive_model() {
 fn anonymous_commands_are_rejected_unless_members_send_them() {
     let mut fixture = enabled();
     let revoke = |expiry_term| Command::LeaseRevoke { id: 1, expiry_term };
-    for command in [
-        put("k", "v"),
-        Command::LeaseGrant { id: 9, ttl: 9 },
-        revoke(None),
-        add_user("x"),
-    ] {
+    for command in [put("k", "v"), Command::LeaseGrant { id: 9, ttl: 9 }, revoke(None), add_user("x")] {
         assert_eq!(fixture.run(command), Err(Denied::UserEmpty.into()));
     }
-    assert_eq!(
-        fixture.run(as_user("ann", add_user("x"))),
-        Err(Denied::Permission.into())
-    );
+    assert_eq!(fixture.run(as_user("ann", add_user("x"))), Err(Denied::Permission.into()));
     fixture.run(revoke(Some(1))).unwrap();
     fixture.run(Command::Compact { revision: 1 }).unwrap();
 }
@@ -301,24 +229,16 @@ fn users_and_roles_are_in_the_checkpoint_and_the_rolling_hash() {
     let before = (fixture.store.reader().auth(), fixture.store.rolling_hash());
     fixture.checkpointer.step(true).unwrap();
     let fixture = fixture.reopen();
-    assert_eq!(
-        (fixture.store.reader().auth(), fixture.store.rolling_hash()),
-        before
-    );
+    assert_eq!((fixture.store.reader().auth(), fixture.store.rolling_hash()), before);
 }
 
 #[test]
 fn the_hash_of_users_and_roles_follows_the_level_up_and_down() {
-    let back = Command::ClusterVersion {
-        version: "3.7.3".into(),
-    };
+    let back = Command::ClusterVersion { version: "3.7.3".into() };
     let mut fixture = enabled();
-    for command in [
-        set_level(FeatureLevel::Four),
-        as_user(ROOT, add_user("x")),
-        back,
-        set_level(FeatureLevel::Three),
-    ] {
+    for command in
+        [set_level(FeatureLevel::Four), as_user(ROOT, add_user("x")), back, set_level(FeatureLevel::Three)]
+    {
         fixture.run(command).unwrap();
         let before = fixture.store.rolling_hash();
         fixture.checkpointer.step(true).unwrap();
@@ -330,26 +250,16 @@ fn the_hash_of_users_and_roles_follows_the_level_up_and_down() {
 
 #[test]
 fn auth_needs_level_2_and_keeps_the_level_from_falling() {
-    let version = |version: &str| Command::ClusterVersion {
-        version: version.into(),
-    };
+    let version = |version: &str| Command::ClusterVersion { version: version.into() };
     let mut fixture = Fixture::new();
     assert_eq!(fixture.run(add_user("x")), Err(Rejected::FeatureLevel));
     for command in [set_level(FeatureLevel::Two), add_user("x"), version("3.6.0")] {
         fixture.run(command).unwrap();
     }
     assert_eq!(fixture.run(add_user("y")), Err(Rejected::FeatureLevel));
-    assert_eq!(
-        fixture.run(set_level(FeatureLevel::One)),
-        Err(Rejected::FeatureLevel)
-    );
+    assert_eq!(fixture.run(set_level(FeatureLevel::One)), Err(Rejected::FeatureLevel));
     let delete = auth(AuthChange::UserDelete { user: "x".into() });
-    for command in [
-        version("3.7.0"),
-        delete,
-        version("3.6.0"),
-        set_level(FeatureLevel::One),
-    ] {
+    for command in [version("3.7.0"), delete, version("3.6.0"), set_level(FeatureLevel::One)] {
         fixture.run(command).unwrap();
     }
     assert!(fixture.store.reader().auth().encoded().is_empty());

@@ -35,17 +35,9 @@ impl DecodedBatch {
     pub fn of(batch: &Bytes) -> Self {
         let proposals: Vec<_> = decode_batch(batch).collect();
         let mut value_keys = Vec::new();
-        let cost: usize = proposals
-            .iter()
-            .flatten()
-            .map(|proposal| reads(&proposal.command, &mut value_keys))
-            .sum();
-        Self {
-            proposals,
-            value_keys,
-            is_long: cost > READS_MAX,
-            stamp: stamp_of(batch),
-        }
+        let cost: usize =
+            proposals.iter().flatten().map(|proposal| reads(&proposal.command, &mut value_keys)).sum();
+        Self { proposals, value_keys, is_long: cost > READS_MAX, stamp: stamp_of(batch) }
     }
 
     /// Whether applying it can take much longer than its size suggests: it deletes or compares a range,

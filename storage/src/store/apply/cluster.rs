@@ -74,8 +74,7 @@ impl State {
     pub(super) fn set_history_id(&mut self, new: HistoryId, replaces: u64) -> Result<Applied, Rejected> {
         self.require_level(FeatureLevel::Four)?;
         if new.id != 0 && self.history_id.map_or(0, HistoryId::id) == replaces {
-            self.hash
-                .replace_history_id(self.history_id.replace(new), Some(new));
+            self.hash.replace_history_id(self.history_id.replace(new), Some(new));
         }
         Ok(Applied::Done)
     }

@@ -28,12 +28,7 @@ pub(in crate::store) struct Applying<'a> {
 impl<'a> Applying<'a> {
     /// Locks the state. Unless `is_long`, the lock is held until [`Applying::unlock`].
     pub(crate) fn lock(shared: &'a Shared, is_long: bool) -> Self {
-        Self {
-            shared,
-            state: shared.state.lock(),
-            is_long,
-            writes: 0,
-        }
+        Self { shared, state: shared.state.lock(), is_long, writes: 0 }
     }
 
     /// Releases the lock, to a waiting reader if there is one.

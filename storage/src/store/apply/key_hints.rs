@@ -37,10 +37,7 @@ impl KeyHints {
             }
         }
         let found = index.locate(&keys).into_iter();
-        Self {
-            found: keys.iter().map(|key| address(key)).zip(found).collect(),
-            passed: 0,
-        }
+        Self { found: keys.iter().map(|key| address(key)).zip(found).collect(), passed: 0 }
     }
 
     /// Returns the hint for `key`, if there is one, and discards the hints before it.
@@ -75,26 +72,14 @@ mod tests {
     #[test]
     fn keys_are_found_though_those_before_them_were_not_asked_for() {
         let entry = Bytes::from_static(b"abcd");
-        let meta = KeyMeta {
-            create: 1,
-            modified: Revision::new(1, 0),
-            version: 1,
-            lease: 0,
-            bytes: 1,
-            live: true,
-        };
+        let meta =
+            KeyMeta { create: 1, modified: Revision::new(1, 0), version: 1, lease: 0, bytes: 1, live: true };
         let mut index = Index::new();
         for key in [b"a", b"b", b"d"] {
             index.insert(key, meta);
         }
-        let commands: Vec<Command> = (0..4)
-            .map(|at| {
-                Command::Put(Put {
-                    key: entry.slice(at..=at),
-                    ..Put::default()
-                })
-            })
-            .collect();
+        let commands: Vec<Command> =
+            (0..4).map(|at| Command::Put(Put { key: entry.slice(at..=at), ..Put::default() })).collect();
         let mut located = KeyHints::of(index.view(), commands.iter());
         let mut found = |at: usize| {
             let location = located.take(&entry[at..=at])?;

@@ -101,11 +101,8 @@ impl State {
     /// Writes the tombstone of a live key, and detaches the key from its lease.
     pub(super) fn delete(&mut self, key: &[u8], old_live: KeyMeta) {
         let revision = self.next_revision();
-        let kv = self.arena.encode(&KeyValue {
-            key,
-            mod_revision: revision.main as i64,
-            ..KeyValue::default()
-        });
+        let kv =
+            self.arena.encode(&KeyValue { key, mod_revision: revision.main as i64, ..KeyValue::default() });
         self.leases.move_key(key, old_live.lease, 0);
         let tombstone = KeyMeta {
             create: 0,
@@ -182,11 +179,7 @@ impl State {
         // The event's key is a slice of `kv`. A slice of the command would keep its whole log entry in
         // memory.
         let key = kv.slice(key_span(&kv).expect("a record starts with its key"));
-        let row = Row {
-            tombstone: !new.live,
-            previous: old_revision,
-            kv: kv.clone(),
-        };
+        let row = Row { tombstone: !new.live, previous: old_revision, kv: kv.clone() };
         self.overlay.push(new.modified, Arc::new(row));
         if self.events.is_empty() {
             // Most requests change one key. A plain push would allocate room for four events, which the event
@@ -194,11 +187,7 @@ impl State {
             self.events.reserve_exact(1);
         }
         self.events.push(Event {
-            kind: if new.live {
-                EventKind::Put
-            } else {
-                EventKind::Delete
-            },
+            kind: if new.live { EventKind::Put } else { EventKind::Delete },
             revision: new.modified,
             key,
             kv,
@@ -228,9 +217,7 @@ impl Applying<'_> {
         // The index cannot change during a scan, so the keys are copied from it in batches.
         let (mut keys_left, mut last_deleted) = (count, None::<Box<[u8]>>);
         while keys_left > 0 {
-            let rest = last_deleted
-                .as_deref()
-                .map_or(span, |key| Span::of(key, &delete.range_end));
+            let rest = last_deleted.as_deref().map_or(span, |key| Span::of(key, &delete.range_end));
             let keys = self.scan(|root, _| first_live_keys(root, rest));
             assert!(!keys.is_empty(), "the index has counted {keys_left} more keys");
             keys_left -= keys.len() as u64;
@@ -252,11 +239,7 @@ fn first_live_keys(root: &IndexRoot, span: Span<'_>) -> Vec<(Box<[u8]>, KeyMeta)
         if meta.live {
             keys.push((key.into(), *meta));
         }
-        if keys.len() < DELETION_BATCH_KEYS {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        if keys.len() < DELETION_BATCH_KEYS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     keys
 }

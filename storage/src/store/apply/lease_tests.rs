@@ -20,20 +20,13 @@ fn checkpoint(term: u64, id: i64, change: LeaseCheckpoint) -> Command {
 }
 
 fn unowned(command: Command) -> Proposal {
-    Proposal {
-        id: CommandId::NONE,
-        low: 0,
-        command,
-    }
+    Proposal { id: CommandId::NONE, low: 0, command }
 }
 
 /// Applies `changes` to lease `id` as the leader appends them, and returns all checkpoints.
 fn apply(fixture: &mut Fixture, id: i64, changes: &[LeaseCheckpoint]) -> Vec<(i64, i64)> {
     for change in changes {
-        assert!(
-            !fixture.admits(unowned(checkpoint(1, id, *change))),
-            "it has no outcome"
-        );
+        assert!(!fixture.admits(unowned(checkpoint(1, id, *change))), "it has no outcome");
     }
     fixture.store.reader().lease_checkpoints()
 }
@@ -75,14 +68,8 @@ fn only_a_marked_lease_takes_a_checkpoint() {
 
 #[test]
 fn checkpoints_need_level_3_and_their_own_term() {
-    assert_eq!(
-        Fixture::new().run(checkpoint(1, 1, Mark)),
-        Err(Rejected::FeatureLevel)
-    );
-    assert_eq!(
-        with_leases().run(checkpoint(0, 1, Mark)),
-        Err(Rejected::ExpiryStale)
-    );
+    assert_eq!(Fixture::new().run(checkpoint(1, 1, Mark)), Err(Rejected::FeatureLevel));
+    assert_eq!(with_leases().run(checkpoint(0, 1, Mark)), Err(Rejected::ExpiryStale));
 }
 
 #[test]
@@ -122,19 +109,9 @@ fn a_checkpoint_counts_until_its_clearing_is_committed() {
     let mut unapplied = UnappliedLeases::default();
     assert_eq!(reader.lease_checkpoint_forecast(&unapplied, 1, index), Some(40));
     assert_eq!(reader.lease_checkpoint_forecast(&unapplied, 2, index), None);
-    let entry = encode_batch(&[
-        unowned(checkpoint(1, 1, Clear)),
-        unowned(checkpoint(1, 2, Remaining(7))),
-    ]);
+    let entry = encode_batch(&[unowned(checkpoint(1, 1, Clear)), unowned(checkpoint(1, 2, Remaining(7)))]);
     unapplied.add_batch(LogPosition { term: 1, index }, &entry);
-    assert!(
-        reader
-            .lease_checkpoint_forecast(&unapplied, 1, index - 1)
-            .is_some()
-    );
+    assert!(reader.lease_checkpoint_forecast(&unapplied, 1, index - 1).is_some());
     assert_eq!(reader.lease_checkpoint_forecast(&unapplied, 1, index), None);
-    assert_eq!(
-        reader.lease_checkpoint_forecast(&unapplied, 2, index - 1),
-        Some(7)
-    );
+    assert_eq!(reader.lease_checkpoint_forecast(&unapplied, 2, index - 1), Some(7));
 }

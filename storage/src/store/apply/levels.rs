@@ -34,9 +34,7 @@ impl State {
 
     /// Rejects a command that needs `level`, if the cluster is below it.
     pub(super) fn require_level(&self, level: FeatureLevel) -> Result<(), Rejected> {
-        (self.feature_level >= level)
-            .then_some(())
-            .ok_or(Rejected::FeatureLevel)
+        (self.feature_level >= level).then_some(()).ok_or(Rejected::FeatureLevel)
     }
 
     /// Rejects `change` below its level, and under the marker of level 1, which has no place for users.
@@ -117,8 +115,7 @@ impl State {
         if level < FeatureLevel::Four {
             self.hash.replace_history_id(self.history_id.take(), None);
         }
-        self.hash
-            .replace_auth(Some((&self.auth, self.feature_level)), (&self.auth, level));
+        self.hash.replace_auth(Some((&self.auth, self.feature_level)), (&self.auth, level));
         self.hash.replace_feature_level(self.feature_level, level);
         self.feature_level = level;
         self.drop_sessions_of_removed();
@@ -215,11 +212,7 @@ mod tests {
         let exceeded = |member| Command::QuotaExceeded { member };
         let mut fixture = Fixture::new();
         assert_eq!(fixture.run(exceeded(1)), Err(Rejected::FeatureLevel));
-        let disarm = Command::Alarm {
-            action: AlarmAction::Deactivate,
-            member: 2,
-            alarm: AlarmKind::NoSpace,
-        };
+        let disarm = Command::Alarm { action: AlarmAction::Deactivate, member: 2, alarm: AlarmKind::NoSpace };
         for command in [set(FeatureLevel::Three), exceeded(1), exceeded(2), disarm] {
             fixture.run(command).unwrap();
         }
@@ -237,18 +230,9 @@ mod tests {
 
     #[test]
     fn the_first_history_id_lasts_until_it_is_replaced_or_level_4_is_left() {
-        let begin = |id, replaces| Command::SetHistoryId {
-            id,
-            replaces,
-            began_empty: replaces == 0,
-        };
-        let held = |fixture: &Fixture| {
-            fixture
-                .store
-                .reader()
-                .history_id()
-                .map(|held| (held.id, held.began_empty))
-        };
+        let begin = |id, replaces| Command::SetHistoryId { id, replaces, began_empty: replaces == 0 };
+        let held =
+            |fixture: &Fixture| fixture.store.reader().history_id().map(|held| (held.id, held.began_empty));
         let mut fixture = Fixture::new();
         fixture.run(set(FeatureLevel::Three)).unwrap();
         assert_eq!(fixture.run(begin(7, 0)), Err(Rejected::FeatureLevel));
@@ -269,10 +253,7 @@ mod tests {
     }
 
     fn set_members(fixture: &mut Fixture, ids: &[u64]) {
-        let member = |id: &u64| MemberRecord {
-            id: *id,
-            ..MemberRecord::default()
-        };
+        let member = |id: &u64| MemberRecord { id: *id, ..MemberRecord::default() };
         let (at, members) = (fixture.next(), ids.iter().map(member).collect());
         fixture.store.apply_membership(at, Bytes::new(), members).unwrap();
     }
@@ -290,10 +271,7 @@ mod tests {
         let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
         for command in [
             set(FeatureLevel::Two),
-            auth(AuthChange::UserAdd {
-                user: user.clone(),
-                hash: None,
-            }),
+            auth(AuthChange::UserAdd { user: user.clone(), hash: None }),
             auth(AuthChange::UserGrantRole { user, role }),
             auth(AuthChange::Enable { token_key: None }),
             draw(),
@@ -329,15 +307,8 @@ mod tests {
 
     #[test]
     fn level_2_drops_the_session_and_the_commands_of_a_removed_member() {
-        let from_2 = |seq| Proposal {
-            id: CommandId {
-                origin: 2,
-                session: 1,
-                seq,
-            },
-            low: seq,
-            command: put("k", "v"),
-        };
+        let from_2 =
+            |seq| Proposal { id: CommandId { origin: 2, session: 1, seq }, low: seq, command: put("k", "v") };
         let mut fixture = Fixture::new();
         set_members(&mut fixture, &[1, 2]);
         set_members(&mut fixture, &[1]);

@@ -21,11 +21,7 @@ const KEYS: u64 = 500;
 const LEASE: i64 = 7;
 
 fn delete_all() -> DeleteRange {
-    DeleteRange {
-        key: "k".into(),
-        range_end: "l".into(),
-        prev_kv: false,
-    }
+    DeleteRange { key: "k".into(), range_end: "l".into(), prev_kv: false }
 }
 
 fn value_compare(range_end: &'static str) -> Compare {
@@ -38,37 +34,22 @@ fn value_compare(range_end: &'static str) -> Compare {
 }
 
 fn txn(compares: Vec<Compare>, success: Vec<TxnOp>) -> Txn {
-    Txn {
-        compares,
-        success,
-        failure: Vec::new(),
-    }
+    Txn { compares, success, failure: Vec::new() }
 }
 
 fn revoke() -> Command {
-    Command::LeaseRevoke {
-        id: LEASE,
-        expiry_term: None,
-    }
+    Command::LeaseRevoke { id: LEASE, expiry_term: None }
 }
 
 #[test]
 fn readers_see_all_of_a_long_revision_or_nothing() {
     let guarded = txn(vec![value_compare("l")], vec![TxnOp::DeleteRange(delete_all())]);
-    for command in [
-        Command::DeleteRange(delete_all()),
-        Command::Txn(guarded),
-        revoke(),
-    ] {
+    for command in [Command::DeleteRange(delete_all()), Command::Txn(guarded), revoke()] {
         let mut fixture = Fixture::new();
         fixture.run(Command::LeaseGrant { id: LEASE, ttl: 60 }).unwrap();
         for number in 0..KEYS {
-            let put = Put {
-                key: format!("k{number}").into(),
-                value: "v".into(),
-                lease: LEASE,
-                ..Put::default()
-            };
+            let put =
+                Put { key: format!("k{number}").into(), value: "v".into(), lease: LEASE, ..Put::default() };
             fixture.run(Command::Put(put)).unwrap();
         }
         let reader = fixture.store.reader();
@@ -98,10 +79,7 @@ fn readers_see_all_of_a_long_revision_or_nothing() {
         READER.set(None);
         assert!(reads.get() > 1, "readers were not let in");
         assert_eq!(reader.view().range(&range(0)).unwrap().count, 0);
-        assert_eq!(
-            (reader.revision(), reader.changes_in(before + 1)),
-            (before + 1, KEYS)
-        );
+        assert_eq!((reader.revision(), reader.changes_in(before + 1)), (before + 1, KEYS));
         fixture.checkpointer.step(true).unwrap();
         drop(reader);
         assert_eq!(fixture.reopen().store.reader().view().key_count(), 0);
@@ -111,30 +89,16 @@ fn readers_see_all_of_a_long_revision_or_nothing() {
 #[test]
 fn an_entry_is_long_if_its_size_does_not_bound_its_work() {
     let is_long = |commands: Vec<Command>| {
-        let id = CommandId {
-            origin: 1,
-            session: 1,
-            seq: 1,
-        };
-        let proposals: Vec<_> = commands
-            .into_iter()
-            .map(|command| Proposal { id, low: 1, command })
-            .collect();
+        let id = CommandId { origin: 1, session: 1, seq: 1 };
+        let proposals: Vec<_> =
+            commands.into_iter().map(|command| Proposal { id, low: 1, command }).collect();
         DecodedBatch::of(&encode_batch(&proposals)).is_long()
     };
-    let one_key = DeleteRange {
-        range_end: Bytes::new(),
-        ..delete_all()
-    };
-    let compare_and_swap = Command::Txn(txn(
-        vec![value_compare("")],
-        vec![TxnOp::DeleteRange(one_key.clone())],
-    ));
+    let one_key = DeleteRange { range_end: Bytes::new(), ..delete_all() };
+    let compare_and_swap =
+        Command::Txn(txn(vec![value_compare("")], vec![TxnOp::DeleteRange(one_key.clone())]));
     assert!(!is_long(vec![put("k", "v"); 1000]));
-    assert!(!is_long(vec![
-        Command::DeleteRange(one_key),
-        compare_and_swap.clone()
-    ]));
+    assert!(!is_long(vec![Command::DeleteRange(one_key), compare_and_swap.clone()]));
     assert!(is_long(vec![compare_and_swap; 100]));
     let nested = |inner| Command::Txn(txn(Vec::new(), vec![TxnOp::Txn(inner)]));
     for command in [

@@ -85,14 +85,7 @@ impl Applying<'_> {
         let Proposal { id, low, command } = proposal;
         // The leader itself adds lease checkpoints (the remaining TTLs of leases) to an entry. They belong to
         // no session, and nobody waits for their outcome.
-        if let (
-            CommandId::NONE,
-            Command::CheckpointLeases {
-                term: counted_in,
-                leases,
-            },
-        ) = (id, &command)
-        {
+        if let (CommandId::NONE, Command::CheckpointLeases { term: counted_in, leases }) = (id, &command) {
             let _ = self.checkpoint_leases(*counted_in, term, leases);
             return Ok(());
         }
@@ -113,9 +106,8 @@ impl Applying<'_> {
         }
         // Alarms and permissions are checked here even if the origin has checked them. They may have changed
         // since, and only the state at this log position is the same on every member.
-        let refusal = self
-            .refused_by_alarm(&command)
-            .or_else(|| self.authorize(command.actor(), &command).err());
+        let refusal =
+            self.refused_by_alarm(&command).or_else(|| self.authorize(command.actor(), &command).err());
         // The cluster has a timeline only while it is archived.
         let record = self.timeline.and_then(|_| archive::describe(&command, id.origin));
         let result = match refusal {
@@ -130,10 +122,7 @@ impl Applying<'_> {
             effects.push(Effect::Recorded(Box::new(record), events.clone()));
         }
         effects.extend(events.map(Effect::Events));
-        assert!(
-            result.is_ok() || self.revision == revision_before,
-            "a rejected command changed something"
-        );
+        assert!(result.is_ok() || self.revision == revision_before, "a rejected command changed something");
         assert!(self.revision >= revision_before, "the revision decreased");
         let outcome = Outcome {
             revision: self.revision,
@@ -169,36 +158,20 @@ impl Applying<'_> {
             Command::Compact { revision } => Ok(self.compact(revision)),
             Command::LeaseGrant { id, ttl } => Ok(self.grant(id, ttl, effects)),
             Command::LeaseRevoke { id, expiry_term } => self.revoke(id, expiry_term, term, effects),
-            Command::Alarm {
-                action,
-                member,
-                alarm,
-            } => Ok(Ok(Applied::Alarm(self.alarm(action, member, alarm)))),
-            Command::PublishMember {
-                id,
-                name,
-                client_urls,
-            } => Ok(self.publish(id, name, client_urls)),
+            Command::Alarm { action, member, alarm } => {
+                Ok(Ok(Applied::Alarm(self.alarm(action, member, alarm))))
+            }
+            Command::PublishMember { id, name, client_urls } => Ok(self.publish(id, name, client_urls)),
             Command::ClusterVersion { version } => Ok(Ok(self.set_cluster_version(version))),
             Command::SetFeatureLevel { level } => Ok(self.set_feature_level(level)),
-            Command::CheckpointLeases {
-                term: counted_in,
-                leases,
-            } => Ok(self.checkpoint_leases(counted_in, term, &leases)),
+            Command::CheckpointLeases { term: counted_in, leases } => {
+                Ok(self.checkpoint_leases(counted_in, term, &leases))
+            }
             Command::QuotaExceeded { member } => Ok(self.quota_exceeded(member)),
             Command::Timeline(change) => Ok(self.change_timeline(change)),
-            Command::SetHistoryId {
-                id,
-                replaces,
-                began_empty,
-            } => Ok(self.set_history_id(
-                HistoryId {
-                    id,
-                    term,
-                    began_empty,
-                },
-                replaces,
-            )),
+            Command::SetHistoryId { id, replaces, began_empty } => {
+                Ok(self.set_history_id(HistoryId { id, term, began_empty }, replaces))
+            }
             Command::Auth(change) => Ok(self.change_auth(*change)),
             Command::AsUser { command, .. } => self.execute(*command, term, responder, effects),
         }
@@ -261,15 +234,10 @@ impl State {
         }
         self.revision += 1;
         debug_assert!(
-            (0..)
-                .zip(&self.events)
-                .all(|(sub, event)| event.revision == Revision::new(self.revision, sub)),
+            (0..).zip(&self.events).all(|(sub, event)| event.revision == Revision::new(self.revision, sub)),
             "the changes of revision {} are not numbered consecutively",
             self.revision
         );
-        Some(Arc::new(EventBatch {
-            revision: self.revision,
-            events: std::mem::take(&mut self.events),
-        }))
+        Some(Arc::new(EventBatch { revision: self.revision, events: std::mem::take(&mut self.events) }))
     }
 }

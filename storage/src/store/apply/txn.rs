@@ -43,10 +43,7 @@ impl Applying<'_> {
 
     /// Returns the current state, as the one against which a transaction is evaluated.
     fn before(&self) -> Before<'_, State> {
-        Before {
-            state: self.reading(),
-            compacted: self.compacted,
-        }
+        Before { state: self.reading(), compacted: self.compacted }
     }
 
     /// Evaluates the comparisons. In a long entry it releases the state lock meanwhile, because they can
@@ -57,11 +54,7 @@ impl Applying<'_> {
         }
         let (present, compacted) = (self.revision, self.compacted);
         self.scan(|root, records| {
-            let state = Reading {
-                root,
-                present,
-                records,
-            };
+            let state = Reading { root, present, records };
             Before { state, compacted }.decide(txn)
         })
     }
@@ -94,9 +87,7 @@ impl Applying<'_> {
         decisions: &mut dyn Iterator<Item = bool>,
         responder: &mut Responder<'_>,
     ) -> Result<TxnApplied, Fault> {
-        let succeeded = decisions
-            .next()
-            .expect("one decision per transaction on the path");
+        let succeeded = decisions.next().expect("one decision per transaction on the path");
         let branch = compare::branch(txn, succeeded);
         // Each put makes one event. A vector that grew by doubling would have spare room, which the event
         // ring would keep. Only nested transactions let it double, because each would otherwise move it.
@@ -118,17 +109,11 @@ impl Applying<'_> {
                 }
                 TxnOp::Put(put) => {
                     let prev_kv = self.put(put, responder)?;
-                    TxnOpApplied::Put {
-                        revision: self.revision + 1,
-                        prev_kv,
-                    }
+                    TxnOpApplied::Put { revision: self.revision + 1, prev_kv }
                 }
                 TxnOp::DeleteRange(delete) => {
                     let deleted = self.delete_range(delete, responder)?;
-                    TxnOpApplied::DeleteRange {
-                        revision: self.reading().present,
-                        deleted,
-                    }
+                    TxnOpApplied::DeleteRange { revision: self.reading().present, deleted }
                 }
                 TxnOp::Txn(nested) if mutant!("compare-sees-siblings") => {
                     // Mutant: a nested transaction's compares see what its siblings have written.

@@ -81,10 +81,8 @@ impl Checkpointer {
         if self.compaction.is_none()
             && let Some((first, last)) = self.kept.unneeded()
         {
-            self.compaction = Some(Compaction {
-                swept_bytes: Some(0),
-                ..Compaction::new(Some(first), last + 1)
-            });
+            self.compaction =
+                Some(Compaction { swept_bytes: Some(0), ..Compaction::new(Some(first), last + 1) });
         }
         let must_begin = self.compaction.is_none() && self.passed < scheduled;
         if must_begin && let Some(target) = scheduled {
@@ -110,10 +108,8 @@ impl Checkpointer {
         if is_pinned && compaction.deferred < COMPACTION_DEFERRALS_MAX {
             crate::cover!("compaction_waited_for_read");
             compaction.deferred += 1;
-            dead.waiting = Some(WaitingCompaction {
-                revision: compaction.target,
-                advances: compaction.advances,
-            });
+            dead.waiting =
+                Some(WaitingCompaction { revision: compaction.target, advances: compaction.advances });
             return Ok(dead);
         }
         if is_pinned {
@@ -203,11 +199,7 @@ impl Compaction {
     /// Like [`DeadRows::add`], except that a sweep ignores `previous`. The compaction before it has deleted
     /// the superseded rows already.
     fn add(&mut self, revision: Revision, previous: Option<Revision>, is_deletion: bool) -> bool {
-        let previous = if self.swept_bytes.is_some() {
-            None
-        } else {
-            previous
-        };
+        let previous = if self.swept_bytes.is_some() { None } else { previous };
         self.gathered.add(self.target, revision, previous, is_deletion)
     }
 
@@ -287,12 +279,7 @@ mod tests {
         while !compaction.all_seen {
             let tables = fixture.store.reader().tables();
             compaction
-                .scan(
-                    &fixture.store.shared,
-                    generation,
-                    &tables,
-                    &mut KeptTombstones::default(),
-                )
+                .scan(&fixture.store.shared, generation, &tables, &mut KeptTombstones::default())
                 .unwrap();
         }
         let deletes = compaction.dead_rows.take(usize::MAX);
@@ -307,29 +294,15 @@ mod tests {
         let disk = FaultyDisk::new();
         disk.simulate_page_cache(1);
         disk.create_directory("/d".as_ref()).unwrap();
-        let options = StoreOptions {
-            database: "/d/db".into(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: "/d/db".into(), cache: CacheBudget::default() };
         let mut store = Store::open(Arc::new(disk.clone()), options).unwrap();
         let mut checkpointer = store.checkpointer();
         let mut seq = 0;
         let mut run = |command| {
             seq += 1;
-            let id = CommandId {
-                origin: 1,
-                session: 1,
-                seq,
-            };
-            let batch = encode_batch(&[Proposal {
-                id,
-                low: seq,
-                command,
-            }]);
-            let at = LogPosition {
-                term: 1,
-                index: seq - 1,
-            };
+            let id = CommandId { origin: 1, session: 1, seq };
+            let batch = encode_batch(&[Proposal { id, low: seq, command }]);
+            let at = LogPosition { term: 1, index: seq - 1 };
             store.apply_batch(at, &batch, &mut ()).unwrap();
         };
         // The dead rows of both batches lie in groups, with many leaves of live rows in between.
@@ -346,9 +319,7 @@ mod tests {
             }
         }
         let revision = 1 + groups * (group_rows + 8);
-        run(Command::Compact {
-            revision: revision as i64,
-        });
+        run(Command::Compact { revision: revision as i64 });
         checkpointer.step(true).unwrap();
         let mut batches = 0;
         while checkpointer.finished_compaction() < Some(revision) {
@@ -386,15 +357,8 @@ mod tests {
             let key = ["a", "b", "c", "d", "e"][(number * number / 7 % 5) as usize];
             let is_deletion = number % 3 == 0;
             tombstones += u32::from(is_deletion);
-            let delete = DeleteRange {
-                key: key.into(),
-                ..DeleteRange::default()
-            };
-            let command = if is_deletion {
-                Command::DeleteRange(delete)
-            } else {
-                put(key, "1")
-            };
+            let delete = DeleteRange { key: key.into(), ..DeleteRange::default() };
+            let command = if is_deletion { Command::DeleteRange(delete) } else { put(key, "1") };
             fixture.run(command).unwrap();
         }
         fixture.checkpointer.step(true).unwrap();

@@ -120,9 +120,7 @@ impl DeadRows {
     pub(super) fn take_keys(&mut self, deletes: &[Revision]) -> Vec<(Bytes, Revision)> {
         let last = deletes.last().copied().unwrap_or_default();
         // `dead_keys` is sorted by revision, and all earlier tombstones were taken with earlier batches.
-        let dead = self
-            .dead_keys
-            .partition_point(|(_, tombstone)| *tombstone <= last);
+        let dead = self.dead_keys.partition_point(|(_, tombstone)| *tombstone <= last);
         self.dead_keys.drain(..dead).collect()
     }
 

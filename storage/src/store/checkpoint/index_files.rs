@@ -148,11 +148,7 @@ mod tests {
     /// Returns the number of steps that an index file takes if each step commits a value of `value_bytes`.
     fn steps_of_a_file(value_bytes: usize) -> usize {
         let put = |key: String, bytes| {
-            Command::Put(Put {
-                key: key.into(),
-                value: vec![1; bytes].into(),
-                ..Put::default()
-            })
+            Command::Put(Put { key: key.into(), value: vec![1; bytes].into(), ..Put::default() })
         };
         let mut fixture = Fixture::new();
         for number in 0..100 {

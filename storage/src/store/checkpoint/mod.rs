@@ -304,10 +304,7 @@ impl Checkpointer {
         if let Some(moment) = captured.moment.take()
             && current
         {
-            debug_assert!(
-                durable && !self.unsynced,
-                "the index file would be ahead of the checkpoint"
-            );
+            debug_assert!(durable && !self.unsynced, "the index file would be ahead of the checkpoint");
             self.begin_index_file(moment);
         } else if self.index_file.is_some() {
             self.keep_index_file_up_with(&captured.batch, observe);
@@ -379,9 +376,7 @@ impl Checkpointer {
     /// Writes the captured changes in one transaction, with an fsync if `durable`.
     fn commit(&self, captured: &Captured, durable: bool, observe: &dyn Fn(StepEvent)) -> Result<(), Fault> {
         let deletes = !captured.batch.deletes.is_empty();
-        let finishes = self
-            .written
-            .is_some_and(|(_, finished)| finished < self.fully_compacted());
+        let finishes = self.written.is_some_and(|(_, finished)| finished < self.fully_compacted());
         fail_point!("backendBeforeCommit");
         if deletes {
             fail_point!("compactBeforeCommitBatch");
@@ -393,9 +388,7 @@ impl Checkpointer {
         let synced = durable && !mutant!("purge-before-fsync");
         captured
             .tables
-            .write_observed(&captured.batch, &captured.remaining, synced, &|| {
-                observe(StepEvent::Advanced)
-            })?;
+            .write_observed(&captured.batch, &captured.remaining, synced, &|| observe(StepEvent::Advanced))?;
         if finishes {
             fail_point!("compactAfterSetFinishedCompact");
         }
@@ -471,14 +464,7 @@ impl Checkpointer {
         let pinned = self.shared.pins.oldest();
         MutexGuard::unlock_fair(state);
         MutexGuard::unlock_fair(entry);
-        Ok(Captured {
-            tables,
-            batch,
-            remaining,
-            written,
-            pinned,
-            moment,
-        })
+        Ok(Captured { tables, batch, remaining, written, pinned, moment })
     }
 
     /// Updates the state with what the database now holds. Returns `false` if a snapshot replaced the state
@@ -566,11 +552,7 @@ mod tests {
         let captured = behind.checkpointer.capture(true, &|_| ()).unwrap();
         behind.replace_by(&mut ahead);
         let unwritten = behind.store.reader().unwritten_bytes();
-        assert!(
-            !behind
-                .checkpointer
-                .settle(&captured, DeleteBatch::default(), true)
-        );
+        assert!(!behind.checkpointer.settle(&captured, DeleteBatch::default(), true));
         assert_eq!(behind.store.reader().unwritten_bytes(), unwritten);
         behind.run(put("c", "4")).unwrap();
         let step = behind.checkpointer.step(true).unwrap();

@@ -70,9 +70,7 @@ impl KeptTombstones {
     /// Records that a sweep has deleted `bytes` of tombstones, which were all those before the main revision
     /// `end`.
     pub(super) fn swept(&mut self, end: u64, bytes: u64) {
-        self.mains = self
-            .mains
-            .and_then(|(_, last)| (end <= last).then_some((end, last)));
+        self.mains = self.mains.and_then(|(_, last)| (end <= last).then_some((end, last)));
         self.bytes = self.mains.map_or(0, |_| self.bytes.saturating_sub(bytes));
     }
 }
@@ -96,9 +94,7 @@ impl Checkpointer {
 
     /// Returns the newest compact revision that has left no dead row at all.
     pub(super) fn fully_compacted(&self) -> Option<u64> {
-        self.kept
-            .mains
-            .map_or(self.passed, |(first, _)| self.passed.min(Some(first)))
+        self.kept.mains.map_or(self.passed, |(first, _)| self.passed.min(Some(first)))
     }
 
     /// Decides whether the kept tombstones may stay, and whether a compaction counts as finished despite

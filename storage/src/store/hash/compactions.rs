@@ -36,10 +36,7 @@ impl CompactionHashes {
         if revision == 0 {
             return None;
         }
-        self.hashes
-            .iter()
-            .find(|hash| hash.hash_revision == revision)
-            .copied()
+        self.hashes.iter().find(|hash| hash.hash_revision == revision).copied()
     }
 }
 

@@ -25,11 +25,7 @@ pub struct ContentDigest {
 impl ContentDigest {
     /// Restores a digest from its stored fields.
     pub fn new(compacted: u64, revision: u64, sum: u64) -> Self {
-        Self {
-            compacted,
-            revision,
-            sum,
-        }
+        Self { compacted, revision, sum }
     }
 
     /// Returns all fields as one number.
@@ -49,14 +45,11 @@ pub(in crate::store) fn digest(
         (state.revision, state.compacted.unwrap_or(0), state.bump_row)
     };
     let earlier = earlier.filter(|earlier| earlier.compacted == compacted && earlier.revision <= revision);
-    let (from, mut sum) = earlier.map_or((0, bump_row.unwrap_or(0)), |earlier| {
-        (earlier.revision + 1, earlier.sum)
-    });
+    let (from, mut sum) =
+        earlier.map_or((0, bump_row.unwrap_or(0)), |earlier| (earlier.revision + 1, earlier.sum));
     // Dead rows stay on disk for a while after their compaction.
     let mut dead = HashSet::new();
-    for_each_row_between(shared, from, compacted, &|| true, |_, row| {
-        dead.extend(row.previous)
-    })?;
+    for_each_row_between(shared, from, compacted, &|| true, |_, row| dead.extend(row.previous))?;
     for_each_row_between(shared, from, revision, &|| true, |at, row| {
         if at.main > compacted || !(row.tombstone || dead.contains(&at)) {
             sum = sum.wrapping_add(term(at, &row.kv));

@@ -55,18 +55,9 @@ pub(in crate::store) fn hash_kv(
         let (present, compacted, generation, bump_row, pin) = {
             let state = shared.state.lock();
             let pin = shared.pins.pin(state.compacted.unwrap_or(0));
-            (
-                state.revision,
-                state.compacted,
-                state.generation,
-                state.bump_row,
-                pin,
-            )
+            (state.revision, state.compacted, state.generation, state.bump_row, pin)
         };
-        let at = u64::try_from(revision)
-            .ok()
-            .filter(|revision| *revision > 0)
-            .unwrap_or(present);
+        let at = u64::try_from(revision).ok().filter(|revision| *revision > 0).unwrap_or(present);
         if at > present {
             return Err(Rejected::FutureRevision.into());
         }
@@ -82,10 +73,7 @@ pub(in crate::store) fn hash_kv(
             return Ok(None);
         }
         if pin.holds() && shared.state.lock().generation == generation {
-            return Ok(Some(HashKv {
-                revision: present,
-                ..hash
-            }));
+            return Ok(Some(HashKv { revision: present, ..hash }));
         }
     }
 }
@@ -129,11 +117,7 @@ struct Forgotten {
 impl Forgotten {
     /// Finds the replaced rows. It uses the history links in memory, and reads only the rows that have none.
     fn find(shared: &Shared, at: u64, compacted: Option<u64>, goes_on: GoesOn<'_>) -> Result<Self, Fault> {
-        let mut forgotten = Self {
-            compacted,
-            replaced_then: HashSet::new(),
-            replaced_later: HashSet::new(),
-        };
+        let mut forgotten = Self { compacted, replaced_then: HashSet::new(), replaced_later: HashSet::new() };
         let Some(compacted) = compacted else {
             return Ok(forgotten);
         };
@@ -200,10 +184,7 @@ impl Forgotten {
         }
         // Of the tombstones, those at the compact revision itself are stored but not hashed.
         let was_alive = !row.tombstone && !self.replaced_then.contains(&revision);
-        (
-            was_alive && !self.replaced_later.contains(&revision),
-            was_alive.into(),
-        )
+        (was_alive && !self.replaced_later.contains(&revision), was_alive.into())
     }
 }
 
@@ -251,9 +232,8 @@ fn hash_rows(
         true => split(forgotten.compacted.unwrap_or(0), at),
         false => std::iter::once(0..=at).collect(),
     };
-    let digests = parallel::map("kelson-hash", &parts, |part| {
-        hash_part(shared, part, forgotten, bump_row, goes_on)
-    });
+    let digests =
+        parallel::map("kelson-hash", &parts, |part| hash_part(shared, part, forgotten, bump_row, goes_on));
     let mut whole = Digest::default();
     whole.update(BUCKET);
     for digest in digests {
@@ -299,10 +279,7 @@ fn hash_part(
             digest.update(b"t");
             // etcd stores the key alone.
             let key = KeyValue::decode(&row.kv).unwrap_or_default().key;
-            let stored = KeyValue {
-                key,
-                ..KeyValue::default()
-            };
+            let stored = KeyValue { key, ..KeyValue::default() };
             digest.update(&stored.to_bytes());
         } else {
             digest.update(&row.kv);
@@ -354,10 +331,7 @@ fn visit_evicted_rows(
 ) -> Result<Option<Revision>, Fault> {
     let (tables, end) = {
         let state = shared.state.lock();
-        (
-            state.tables.clone(),
-            state.overlay.first_main().min(at.saturating_add(1)),
-        )
+        (state.tables.clone(), state.overlay.first_main().min(at.saturating_add(1)))
     };
     if from.main >= end {
         return Ok(None);
@@ -454,11 +428,7 @@ mod tests {
             for stage in 0..5 {
                 for at in compacted..=present {
                     let hash = fixture.store.reader().hash_kv(at as i64).unwrap().hash;
-                    assert_eq!(
-                        hash,
-                        reference(&rows, compacted, at),
-                        "{compacted}, {at}, stage {stage}"
-                    );
+                    assert_eq!(hash, reference(&rows, compacted, at), "{compacted}, {at}, stage {stage}");
                 }
                 match stage {
                     0 => drop(fixture.checkpointer.step(true).unwrap()),

@@ -53,10 +53,8 @@ impl RollingHash {
     /// Replaces a key's contribution. A deleted key contributes nothing.
     pub(crate) fn replace_key(&mut self, key: &[u8], old: Option<&KeyMeta>, new: Option<&KeyMeta>) {
         let key = hash_bytes(Kind::Key, key);
-        let part = |meta: Option<&KeyMeta>| {
-            meta.filter(|meta| meta.live)
-                .map_or(0, |meta| hash_meta(key, meta))
-        };
+        let part =
+            |meta: Option<&KeyMeta>| meta.filter(|meta| meta.live).map_or(0, |meta| hash_meta(key, meta));
         self.replace(part(old), part(new));
     }
 
@@ -159,10 +157,7 @@ impl RollingHash {
     /// Folds a command id into the `log` part, with whether it was applied or dropped as a duplicate.
     pub(crate) fn add_command(&mut self, id: CommandId, low: u64, admitted: bool) {
         let CommandId { origin, session, seq } = id;
-        self.fold(hash_numbers(
-            Kind::Command,
-            &[origin, session, seq, low, u64::from(admitted)],
-        ));
+        self.fold(hash_numbers(Kind::Command, &[origin, session, seq, low, u64::from(admitted)]));
     }
 
     /// Folds an entry's time or a timeline's id into the `log` part, so that copies of a cluster differ once
@@ -226,9 +221,7 @@ fn hash_bytes(kind: Kind, bytes: &[u8]) -> u64 {
 }
 
 fn hash_numbers(kind: Kind, numbers: &[u64]) -> u64 {
-    mix(numbers
-        .iter()
-        .fold(step(0, kind as u64), |hash, number| step(hash, *number)))
+    mix(numbers.iter().fold(step(0, kind as u64), |hash, number| step(hash, *number)))
 }
 
 fn hash_meta(key: u64, meta: &KeyMeta) -> u64 {
@@ -257,13 +250,7 @@ fn hash_alarm(member: u64, kind: AlarmKind) -> u64 {
 }
 
 fn hash_member(member: &MemberRecord) -> u64 {
-    let MemberRecord {
-        id,
-        name,
-        peer_urls,
-        client_urls,
-        is_learner,
-    } = member;
+    let MemberRecord { id, name, peer_urls, client_urls, is_learner } = member;
     let text = |text: &String| hash_bytes(Kind::Member, text.as_bytes());
     let mut numbers = vec![*id, u64::from(*is_learner), text(name), peer_urls.len() as u64];
     numbers.extend(peer_urls.iter().chain(client_urls).map(text));
@@ -276,14 +263,7 @@ mod tests {
     use crate::revision::Revision;
 
     fn meta(version: u64) -> KeyMeta {
-        KeyMeta {
-            create: 2,
-            modified: Revision::new(5, 0),
-            version,
-            lease: 0,
-            bytes: 20,
-            live: true,
-        }
+        KeyMeta { create: 2, modified: Revision::new(5, 0), version, lease: 0, bytes: 20, live: true }
     }
 
     #[test]

@@ -58,10 +58,7 @@ impl StoreReader {
             let root = self.shared.state.lock().visible_root();
             span.count(&root)
         };
-        let mut history = SpanHistory {
-            next: from,
-            ..SpanHistory::default()
-        };
+        let mut history = SpanHistory { next: from, ..SpanHistory::default() };
         let mut sample = Sample::default();
         let mut walk_steps = (keys < SHORT_WALK_STEPS).then_some(SHORT_WALK_STEPS);
         let mut has_walked_far = false;
@@ -85,9 +82,7 @@ impl StoreReader {
             let scanned = self.history(history.next, SCAN_STEP_BYTES.min(wanted_bytes))?;
             let is_at_end = scanned.next == history.next;
             let own = scanned.batches.into_iter();
-            history
-                .batches
-                .extend(own.filter_map(|batch| sample.select(span, batch)));
+            history.batches.extend(own.filter_map(|batch| sample.select(span, batch)));
             (history.next, history.read_bytes) = (scanned.next, sample.bytes);
             if is_at_end || sample.own_bytes >= bytes || sample.bytes / SCANNED_FACTOR_MAX >= bytes {
                 return Ok(history);

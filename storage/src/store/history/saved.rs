@@ -50,10 +50,7 @@ pub(in crate::store) struct Events {
 impl Events {
     /// Creates an empty copy for a store with this compact revision.
     pub(in crate::store) fn new(compacted: Option<u64>) -> Self {
-        Self {
-            batches: VecDeque::new(),
-            compacted: compacted.unwrap_or(0),
-        }
+        Self { batches: VecDeque::new(), compacted: compacted.unwrap_or(0) }
     }
 
     /// Drops the events before revision `from`, and all of them if the database can serve that revision.
@@ -100,13 +97,7 @@ impl StoreReader {
         self.shared.save_compacted_events()?;
         let batches = &self.shared.saved.events.lock().batches;
         let first = batches.binary_search_by_key(&from, |batch| batch.revision).ok();
-        Ok(first.map(|first| {
-            batches
-                .range(first..)
-                .take(RETURNED_REVISIONS_MAX)
-                .cloned()
-                .collect()
-        }))
+        Ok(first.map(|first| batches.range(first..).take(RETURNED_REVISIONS_MAX).cloned().collect()))
     }
 }
 
@@ -146,11 +137,7 @@ impl Shared {
             }
             _ => Vec::new(),
         };
-        let in_memory = earlier
-            .batches
-            .iter()
-            .chain(&from_ring)
-            .flat_map(|batch| &batch.events);
+        let in_memory = earlier.batches.iter().chain(&from_ring).flat_map(|batch| &batch.events);
         let mut bytes: usize = in_memory.map(|event| event.kv.len() + EVENT_OVERHEAD_BYTES).sum();
 
         let end = from_ring.first().map_or(compacted + 1, |batch| batch.revision);
@@ -160,10 +147,7 @@ impl Shared {
             step.retain(|(revision, _)| revision.main < end);
             let Some((last, _)) = step.last() else { break };
             next = Revision::new(last.main, last.sub + 1);
-            bytes += step
-                .iter()
-                .map(|(_, row)| row.kv.len() + EVENT_OVERHEAD_BYTES)
-                .sum::<usize>();
+            bytes += step.iter().map(|(_, row)| row.kv.len() + EVENT_OVERHEAD_BYTES).sum::<usize>();
             rows.extend(step);
         }
         if bytes <= self.saved.bytes_max {

@@ -22,10 +22,7 @@ impl StoreReader {
             return Err(Rejected::Compacted.into());
         }
         if from > present {
-            return Ok(HistoryBatch {
-                batches: Vec::new(),
-                next: from,
-            });
+            return Ok(HistoryBatch { batches: Vec::new(), next: from });
         }
         let mut rows = self.shared.rows_from(Revision::new(from, 0), bytes)?;
         self.complete_last_revision(&mut rows)?;
@@ -39,10 +36,7 @@ impl StoreReader {
         if compacted == Some(from) {
             forget_replaced(&mut rows, from);
         }
-        Ok(HistoryBatch {
-            batches: event_batches(&rows, compacted),
-            next,
-        })
+        Ok(HistoryBatch { batches: event_batches(&rows, compacted), next })
     }
 
     /// Makes `rows` end with a complete revision: drops a partial last one, or completes it if it is the only
@@ -58,13 +52,8 @@ impl StoreReader {
                 return Ok(());
             }
             // The history links do not cover the compact revision after a restart, so the next row decides.
-            let rest = self
-                .shared
-                .rows_from(Revision::new(last.main, last.sub + 1), step_bytes)?;
-            if rest
-                .first()
-                .is_none_or(|(revision, _)| revision.main != last.main)
-            {
+            let rest = self.shared.rows_from(Revision::new(last.main, last.sub + 1), step_bytes)?;
+            if rest.first().is_none_or(|(revision, _)| revision.main != last.main) {
                 return Ok(());
             }
             let has_earlier_revision = rows[0].0.main != last.main;
@@ -75,10 +64,7 @@ impl StoreReader {
             }
             // The only revision must be completed, even beyond the byte limit. An empty batch would mean that
             // no events are left, and the watcher would skip to the present.
-            rows.extend(
-                rest.into_iter()
-                    .take_while(|(revision, _)| revision.main == last.main),
-            );
+            rows.extend(rest.into_iter().take_while(|(revision, _)| revision.main == last.main));
             step_bytes = REVISION_STEP_BYTES;
         }
         Ok(())
@@ -99,10 +85,7 @@ pub(super) fn event_batches(rows: &[(Revision, Arc<Row>)], compacted: Option<u64
     let revisions = rows.chunk_by(|(one, _), (other, _)| one.main == other.main);
     let batches = revisions.map(|rows| EventBatch {
         revision: rows[0].0.main,
-        events: rows
-            .iter()
-            .filter_map(|(revision, row)| event(*revision, row, compacted))
-            .collect(),
+        events: rows.iter().filter_map(|(revision, row)| event(*revision, row, compacted)).collect(),
     });
     batches.collect()
 }
@@ -114,11 +97,7 @@ fn event(revision: Revision, row: &Row, compacted: Option<u64>) -> Option<Event>
     // most. It also has none at or below the compact revision, where the previous record is compacted.
     let has_previous = !created && compacted.is_none_or(|compacted| revision.main > compacted);
     Some(Event {
-        kind: if row.tombstone {
-            EventKind::Delete
-        } else {
-            EventKind::Put
-        },
+        kind: if row.tombstone { EventKind::Delete } else { EventKind::Put },
         revision,
         key: key_of(&row.kv)?,
         kv: row.kv.clone(),

@@ -10,19 +10,11 @@ use crate::store::tests::Fixture;
 
 const KEYS: [&str; 6] = ["a", "b", "ba", "bb", "bc", "c"];
 
-const SPANS: [Span<'static>; 4] = [
-    Span::Key(b"ba"),
-    Span::From(b"b", Some(b"c")),
-    Span::From(b"", None),
-    Span::From(b"x", None),
-];
+const SPANS: [Span<'static>; 4] =
+    [Span::Key(b"ba"), Span::From(b"b", Some(b"c")), Span::From(b"", None), Span::From(b"x", None)];
 
 fn put(key: impl Into<Bytes>, value_bytes: usize) -> Put {
-    Put {
-        key: key.into(),
-        value: vec![7; value_bytes].into(),
-        ..Put::default()
-    }
+    Put { key: key.into(), value: vec![7; value_bytes].into(), ..Put::default() }
 }
 
 /// Runs the step `kind` on the key with the number `key`.
@@ -40,9 +32,7 @@ fn run(mut fixture: Fixture, kind: u8, key: usize) -> Fixture {
             success: KEYS[key..].iter().map(|key| TxnOp::Put(put(*key, 3))).collect(),
             ..Txn::default()
         }),
-        14 => Command::Compact {
-            revision: fixture.store.reader().revision().cast_signed() - 3 * key as i64,
-        },
+        14 => Command::Compact { revision: fixture.store.reader().revision().cast_signed() - 3 * key as i64 },
         15..18 => {
             fixture.checkpointer.step(false).unwrap();
             return fixture;
@@ -118,10 +108,7 @@ fn a_quiet_span_reads_few_rows_of_other_keys_however_many_keys_it_has() {
     for quiet_keys in [1, 2 * SHORT_WALK_STEPS] {
         let mut fixture = Fixture::new();
         let puts = (0..quiet_keys).map(|number| TxnOp::Put(put(format!("quiet/{number}"), 1)));
-        let load = Txn {
-            success: puts.collect(),
-            ..Txn::default()
-        };
+        let load = Txn { success: puts.collect(), ..Txn::default() };
         fixture.run(Command::Txn(load)).unwrap();
         for number in 0..BUSY_BYTES / 1024 {
             let key = if number % 1000 == 999 { "quiet/0" } else { "busy" };
@@ -131,10 +118,7 @@ fn a_quiet_span_reads_few_rows_of_other_keys_however_many_keys_it_has() {
         let (reader, span) = (fixture.store.reader(), Span::From(b"quiet/", Some(b"quiet0")));
         let (batches, read_bytes) = read_all(&reader, span, 3, 1 << 20);
         assert_eq!((batches.len(), &batches), (4, &scanned(&reader, span, 3)));
-        assert!(
-            read_bytes < 2 * SCAN_STEP_BYTES,
-            "{quiet_keys} keys: {read_bytes} bytes"
-        );
+        assert!(read_bytes < 2 * SCAN_STEP_BYTES, "{quiet_keys} keys: {read_bytes} bytes");
     }
 }
 
@@ -143,10 +127,7 @@ fn a_large_revision_of_other_keys_is_not_read_even_at_the_compact_revision() {
     let mut fixture = Fixture::new();
     for (prefix, keys) in [("own", SHORT_WALK_STEPS + 1), ("other", 2000)] {
         let puts = (0..keys).map(|number| TxnOp::Put(put(format!("{prefix}/{number}"), 0)));
-        let txn = Txn {
-            success: puts.collect(),
-            ..Txn::default()
-        };
+        let txn = Txn { success: puts.collect(), ..Txn::default() };
         fixture.run(Command::Txn(txn)).unwrap();
     }
     let reader = fixture.store.reader();
@@ -177,12 +158,7 @@ fn a_walk_is_chosen_only_where_it_saves_work() {
         ("nothing ahead", 0, 0, 0, false),
     ];
     for (name, own_rows, keys, rows_left, walks) in cases {
-        let sample = Sample {
-            rows: 32,
-            bytes: 32 * 1024,
-            own_rows,
-            own_bytes: own_rows as usize * 1024,
-        };
+        let sample = Sample { rows: 32, bytes: 32 * 1024, own_rows, own_bytes: own_rows as usize * 1024 };
         let steps = sample.steps_worth_walking(keys, rows_left, 512 * 1024);
         assert_eq!(steps.is_some(), walks, "{name}");
     }
@@ -247,10 +223,7 @@ fn events_beyond_the_size_limit_are_not_saved_and_leave_no_gap() {
         revision
     });
     assert!((2..too_large).all(|from| saved_revisions(&reader, from).is_none()));
-    assert_eq!(
-        saved_revisions(&reader, too_large),
-        Some((too_large..=last).collect())
-    );
+    assert_eq!(saved_revisions(&reader, too_large), Some((too_large..=last).collect()));
 }
 
 #[test]

@@ -52,10 +52,7 @@ pub(super) fn read(
         return Ok(None);
     }
 
-    let mut history = SpanHistory {
-        next: changes.end,
-        ..SpanHistory::default()
-    };
+    let mut history = SpanHistory { next: changes.end, ..SpanHistory::default() };
     let (mut rows, mut missing) = (Vec::new(), None);
     for of_one_revision in changes.revisions.chunk_by(|one, other| one.main == other.main) {
         if history.read_bytes >= bytes && !rows.is_empty() {

@@ -104,16 +104,14 @@ pub(super) fn remove(disk: &dyn Disk, database: &Path) -> Result<(), Fault> {
     if !found.map_err(|source| Fault::io("look up", &path, source))? {
         return Ok(());
     }
-    disk.remove(&path)
-        .map_err(|source| Fault::io("remove", &path, source))
+    disk.remove(&path).map_err(|source| Fault::io("remove", &path, source))
 }
 
 /// Like [`remove`], and makes the removal durable.
 pub(super) fn remove_durably(disk: &dyn Disk, database: &Path) -> Result<(), Fault> {
     remove(disk, database)?;
     let directory = database.parent().unwrap_or(Path::new("."));
-    disk.sync_directory(directory)
-        .map_err(|source| Fault::io("sync directory", directory, source))
+    disk.sync_directory(directory).map_err(|source| Fault::io("sync directory", directory, source))
 }
 
 /// The nonce of frame `number` in the file of `revision`.

@@ -57,10 +57,7 @@ impl Reader {
     /// Opens the index file of the database at `database`, if there is one.
     pub(crate) fn open(disk: &dyn Disk, database: &Path) -> Result<Option<Self>, Unfit> {
         let path = path_beside(database);
-        let unfit = |error: std::io::Error| Unfit {
-            path: path.clone(),
-            why: error.to_string(),
-        };
+        let unfit = |error: std::io::Error| Unfit { path: path.clone(), why: error.to_string() };
         if !disk.try_exists(&path).map_err(unfit)? {
             return Ok(None);
         }
@@ -88,15 +85,9 @@ impl Reader {
         if !matches!(version, Some(FORMAT_VERSION | ENCRYPTED_VERSION)) {
             return Err(reader.unfit("unsupported format version"));
         }
-        reader.revision = fields
-            .u64()
-            .ok_or_else(|| reader.unfit("the header is too short"))?;
+        reader.revision = fields.u64().ok_or_else(|| reader.unfit("the header is too short"))?;
         if version == Some(ENCRYPTED_VERSION) {
-            let id = KeyId(
-                fields
-                    .u64()
-                    .ok_or_else(|| reader.unfit("the header is too short"))?,
-            );
+            let id = KeyId(fields.u64().ok_or_else(|| reader.unfit("the header is too short"))?);
             let key = disk.encoding().keys.find(id, &reader.path);
             reader.key = Some(key.map_err(|_| reader.unfit(format!("its key {id} was not given")))?);
         }
@@ -115,10 +106,7 @@ impl Reader {
 
     /// Returns the error that rejects this file for the reason `why`.
     pub(crate) fn unfit(&self, why: impl Into<String>) -> Unfit {
-        Unfit {
-            path: self.path.clone(),
-            why: why.into(),
-        }
+        Unfit { path: self.path.clone(), why: why.into() }
     }
 
     /// Reads the key creations and deletions up to [`Reader::revision`].
@@ -169,19 +157,13 @@ impl Reader {
         let declared = (end.u64(), end.u64(), end.u64());
         let first_main = declared.2.filter(|main| *main <= self.revision + 1);
         let history = history.or_else(|| first_main.map(History::new));
-        let found = (
-            self.revision,
-            self.entries,
-            history.as_ref().map(History::first_main),
-        );
+        let found = (self.revision, self.entries, history.as_ref().map(History::first_main));
         match history {
             Some(mut history) if frame.kind == END && declared == (Some(found.0), Some(found.1), found.2) => {
                 history.forget_deletions();
                 Ok(history)
             }
-            _ => Err(self.unfit(format!(
-                "the end frame has {declared:?}, but the file holds {found:?}"
-            ))),
+            _ => Err(self.unfit(format!("the end frame has {declared:?}, but the file holds {found:?}"))),
         }
     }
 
@@ -210,21 +192,14 @@ impl Reader {
             return Err(self.unfit(format!("the frame at byte {} fails its checksum", self.offset)));
         }
         if let Some(key) = &self.key {
-            let opened = key.open(
-                Purpose::IndexFrame,
-                position(self.revision, self.frames),
-                &head[..1],
-                payload,
-            );
+            let opened =
+                key.open(Purpose::IndexFrame, position(self.revision, self.frames), &head[..1], payload);
             let forged = || self.unfit(format!("the frame at byte {} fails authentication", self.offset));
             payload = opened.ok_or_else(forged)?;
         }
         self.offset = payload_at + u64::from(length);
         self.frames += 1;
-        Ok(Frame {
-            kind: head[0],
-            payload,
-        })
+        Ok(Frame { kind: head[0], payload })
     }
 
     fn unreadable(&self) -> Unfit {

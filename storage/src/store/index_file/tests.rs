@@ -42,10 +42,7 @@ struct Member {
 }
 
 fn open(disk: &FaultyDisk) -> Store {
-    let options = StoreOptions {
-        database: DATABASE.into(),
-        cache: CacheBudget::default(),
-    };
+    let options = StoreOptions { database: DATABASE.into(), cache: CacheBudget::default() };
     Store::open(Arc::new(disk.clone()), options).unwrap()
 }
 
@@ -74,9 +71,7 @@ fn content(store: &Store) -> Content {
         applied: state.applied,
         revision: state.revision,
         entries,
-        links: all
-            .map(|revision| (revision, state.history.previous(revision)))
-            .collect(),
+        links: all.map(|revision| (revision, state.history.previous(revision))).collect(),
         live_changes: live_changes.collect(),
         leases: leases.collect(),
         hash: state.hash.value(),
@@ -97,30 +92,16 @@ impl Member {
         if store.opening().from_index_file {
             checkpointer.check_rows().unwrap();
         }
-        Self {
-            disk,
-            checkpointer,
-            store,
-            seq,
-        }
+        Self { disk, checkpointer, store, seq }
     }
 
     fn run(&mut self, command: Command) {
         self.seq += 1;
-        let proposal = Proposal {
-            id: CommandId {
-                origin: 1,
-                session: 1,
-                seq: self.seq,
-            },
-            low: self.seq,
-            command,
-        };
+        let proposal =
+            Proposal { id: CommandId { origin: 1, session: 1, seq: self.seq }, low: self.seq, command };
         let index = self.store.applied().map_or(0, |applied| applied.index + 1);
         let at = LogPosition { term: 1, index };
-        self.store
-            .apply_batch(at, &encode_batch([&proposal]), &mut ())
-            .unwrap();
+        self.store.apply_batch(at, &encode_batch([&proposal]), &mut ()).unwrap();
     }
 
     /// Writes an index file of the present.
@@ -143,31 +124,18 @@ impl Member {
     }
 
     fn restart(self) -> Self {
-        let Self {
-            disk,
-            store,
-            checkpointer,
-            seq,
-        } = self;
+        let Self { disk, store, checkpointer, seq } = self;
         drop((store, checkpointer));
         Self::start(disk.restart(), seq)
     }
 }
 
 fn put(key: &str, lease: i64) -> Command {
-    Command::Put(Put {
-        key: key.to_owned().into(),
-        value: "value".into(),
-        lease,
-        ..Put::default()
-    })
+    Command::Put(Put { key: key.to_owned().into(), value: "value".into(), lease, ..Put::default() })
 }
 
 fn delete(key: &str) -> Command {
-    Command::DeleteRange(DeleteRange {
-        key: key.to_owned().into(),
-        ..DeleteRange::default()
-    })
+    Command::DeleteRange(DeleteRange { key: key.to_owned().into(), ..DeleteRange::default() })
 }
 
 #[test]
@@ -185,10 +153,7 @@ fn a_start_takes_the_index_from_its_file_and_reads_only_the_rows_after_it() {
     member.run(delete("c"));
     member.checkpointer.step(true).unwrap();
     let opening = Member::compare_starts(&member.disk);
-    assert_eq!(
-        (opening.from_index_file, opening.rows, opening.keys),
-        (true, 4, 6)
-    );
+    assert_eq!((opening.from_index_file, opening.rows, opening.keys), (true, 4, 6));
 }
 
 /// It was told in revisions: a million keys that came in transactions of a hundred seemed too few for a new
@@ -228,10 +193,7 @@ fn without_a_file_or_with_one_that_cannot_be_of_the_checkpoint_all_rows_are_read
     newer.write_all_at(&file, 0).unwrap();
     let opening = Member::compare_starts(&before);
     let why = opening.unfit.unwrap_or_default();
-    assert!(
-        !opening.from_index_file && why.contains("after the checkpoint"),
-        "{why}"
-    );
+    assert!(!opening.from_index_file && why.contains("after the checkpoint"), "{why}");
 
     // Behind a compaction, which may have deleted whole keys without leaving a row that says so.
     member.run(delete("b"));
@@ -282,11 +244,7 @@ fn no_flipped_bit_and_no_missing_end_of_the_file_is_believed() {
         assert!(damaged.flip_bit(&path, byte, (byte % 8) as u8));
         let opening = Member::compare_starts(&damaged);
         // Three bytes of a frame's head mean nothing; they are in its checksum all the same.
-        assert!(
-            opening.unfit.is_some(),
-            "bit {} of byte {byte} was believed",
-            byte % 8
-        );
+        assert!(opening.unfit.is_some(), "bit {} of byte {byte} was believed", byte % 8);
     }
     for length in 0..file.len() {
         let damaged = member.disk.restart();
@@ -317,10 +275,7 @@ fn a_row_that_was_lost_before_the_file_is_missed_when_it_is_read() {
     let member = member.restart();
     assert!(member.store.opening().from_index_file);
     let read = |key: &'static str| {
-        let range = Range {
-            key: key.into(),
-            ..Range::default()
-        };
+        let range = Range { key: key.into(), ..Range::default() };
         member.store.reader().view().range(&range)
     };
     assert_eq!(read("b").unwrap().kvs.len(), 1);
@@ -378,10 +333,7 @@ fn rows_that_no_start_has_read_are_read_after_it() {
         let disk = whole.restart();
         let options = StoreOptions {
             database: DATABASE.into(),
-            cache: CacheBudget {
-                tables: 0,
-                ..CacheBudget::default()
-            },
+            cache: CacheBudget { tables: 0, ..CacheBudget::default() },
         };
         let store = Store::open(Arc::new(disk.clone()), options).unwrap();
         assert!(store.opening().from_index_file);
@@ -508,14 +460,8 @@ fn write_large_file(database: &Path, mut stepped: impl FnMut()) {
     use crate::mvcc::index::Index;
     use crate::mvcc::live_changes::LiveChanges;
 
-    let meta = KeyMeta {
-        create: 2,
-        modified: Revision::new(2, 0),
-        version: 1,
-        lease: 0,
-        bytes: 1,
-        live: true,
-    };
+    let meta =
+        KeyMeta { create: 2, modified: Revision::new(2, 0), version: 1, lease: 0, bytes: 1, live: true };
     let key = |number: u8| vec![number; 4096].into();
     let moment = super::Moment {
         revision: 2,
@@ -542,11 +488,7 @@ fn a_large_index_file_frees_its_predecessor_in_steps() {
     write_large_file(&database, || ());
     // A descriptor with `O_PATH` does not count as an open file.
     let mut options = std::fs::OpenOptions::new();
-    let old = options
-        .read(true)
-        .custom_flags(libc::O_PATH)
-        .open(path_beside(&database))
-        .unwrap();
+    let old = options.read(true).custom_flags(libc::O_PATH).open(path_beside(&database)).unwrap();
     let mut lengths = vec![old.metadata().unwrap().len()];
     write_large_file(&database, || lengths.push(old.metadata().unwrap().len()));
     lengths.dedup();
@@ -559,23 +501,15 @@ fn a_start_reports_the_progress_of_each_stage() {
     let mut member = Member::new();
     let put_keys = |member: &mut Member, numbers: std::ops::Range<u32>| {
         for number in numbers {
-            member.run(Command::Put(Put {
-                key: format!("key/{number}").into(),
-                ..Put::default()
-            }));
+            member.run(Command::Put(Put { key: format!("key/{number}").into(), ..Put::default() }));
         }
         member.checkpointer.step(true).unwrap();
     };
     let last_reports = |disk: FaultyDisk| {
-        let options = StoreOptions {
-            database: DATABASE.into(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: DATABASE.into(), cache: CacheBudget::default() };
         let reports = std::cell::RefCell::new(Vec::new());
-        Store::open_observed(Arc::new(disk), options, &|progress| {
-            reports.borrow_mut().push(progress)
-        })
-        .unwrap();
+        Store::open_observed(Arc::new(disk), options, &|progress| reports.borrow_mut().push(progress))
+            .unwrap();
         let reports = reports.into_inner();
         let stages = reports.chunk_by(|one, next| one.stage == next.stage);
         Vec::from_iter(stages.map(|all| (all[0].stage, all.len(), all[all.len() - 1].percent)))
@@ -595,9 +529,6 @@ fn a_start_reports_the_progress_of_each_stage() {
     put_keys(&mut member, 10..14);
     assert_eq!(
         last_reports(member.disk.restart())[..2],
-        [
-            ("reading the rows after the index file", 2, Some(75)),
-            ("building the index", 7, None)
-        ]
+        [("reading the rows after the index file", 2, Some(75)), ("building the index", 7, None)]
     );
 }

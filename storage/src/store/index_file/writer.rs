@@ -98,16 +98,10 @@ impl Writer {
     /// durable up to their revision, because recovery cannot use an index file that is newer than the
     /// checkpoint.
     pub(crate) fn begin(disk: Arc<dyn Disk>, database: &Path, moment: Moment) -> Result<Self, Fault> {
-        let Moment {
-            revision,
-            root,
-            live_changes,
-        } = moment;
+        let Moment { revision, root, live_changes } = moment;
         let target = path_beside(database);
         let temporary = temporary_beside(&*disk, &target);
-        let file = disk
-            .open(&temporary, true)
-            .map_err(|source| Fault::io("create", &temporary, source))?;
+        let file = disk.open(&temporary, true).map_err(|source| Fault::io("create", &temporary, source))?;
         let mut writer = Self {
             key: disk.encoding().keys.active().cloned(),
             disk,
@@ -126,11 +120,7 @@ impl Writer {
         };
         writer.begin_frame();
         writer.frame.extend_from_slice(&MAGIC);
-        let version = if writer.key.is_some() {
-            ENCRYPTED_VERSION
-        } else {
-            FORMAT_VERSION
-        };
+        let version = if writer.key.is_some() { ENCRYPTED_VERSION } else { FORMAT_VERSION };
         writer.frame.put_u32(version);
         writer.frame.put_u64(revision);
         if let Some(key) = &writer.key {
@@ -183,9 +173,7 @@ impl Writer {
                 }
             }
         }
-        self.file
-            .write_back()
-            .map_err(|source| Fault::io("write back", &self.temporary, source))?;
+        self.file.write_back().map_err(|source| Fault::io("write back", &self.temporary, source))?;
         Ok(false)
     }
 
@@ -197,20 +185,14 @@ impl Writer {
         while self.frame.len() < FRAME_BYTES
             && let Some(change) = changes.pop()
         {
-            put_varint(
-                &mut self.frame,
-                (change.main - main) << 1 | u64::from(change.created),
-            );
+            put_varint(&mut self.frame, (change.main - main) << 1 | u64::from(change.created));
             put_varint(&mut self.frame, change.key.len() as u64);
             self.frame.extend_from_slice(&change.key);
             main = change.main;
         }
         self.end_frame(CHANGES)?;
-        self.section = if changes.is_empty() {
-            Section::Entries(Vec::new())
-        } else {
-            Section::Changes(changes)
-        };
+        self.section =
+            if changes.is_empty() { Section::Entries(Vec::new()) } else { Section::Changes(changes) };
         Ok(())
     }
 
@@ -229,11 +211,7 @@ impl Writer {
             let last = last.get_or_insert_default();
             last.truncate(shared);
             last.extend_from_slice(&key[shared..]);
-            if frame.len() < FRAME_BYTES {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            if frame.len() < FRAME_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         self.section = match last {
             Some(mut last) => {
@@ -324,12 +302,7 @@ impl Writer {
             && let Some(key) = &self.key
         {
             let mut payload = self.frame.split_off(FRAME_HEADER_BYTES);
-            key.seal(
-                Purpose::IndexFrame,
-                position(self.revision, self.frames),
-                &[kind],
-                &mut payload,
-            );
+            key.seal(Purpose::IndexFrame, position(self.revision, self.frames), &[kind], &mut payload);
             self.frame.append(&mut payload);
         }
         let (head, payload) = self.frame.split_at_mut(FRAME_HEADER_BYTES);

@@ -68,10 +68,7 @@ impl UnappliedLeases {
     /// commands up to index `applied`, and all that were read in another term.
     pub fn resume(&mut self, term: u64, applied: u64) -> u64 {
         if self.term != term {
-            *self = Self {
-                term,
-                ..Self::default()
-            };
+            *self = Self { term, ..Self::default() };
         }
         self.forget_up_to(applied);
         self.read = self.read.max(applied);
@@ -109,22 +106,15 @@ impl UnappliedLeases {
 
     fn add(&mut self, at: LogPosition, id: CommandId, command: Command) {
         let lease = match *command.inner() {
-            Command::LeaseRevoke {
-                expiry_term: Some(term),
-                ..
-            } if term != at.term => return,
+            Command::LeaseRevoke { expiry_term: Some(term), .. } if term != at.term => return,
             Command::LeaseGrant { ttl, .. } if ttl > LEASE_TTL_SECONDS_MAX => return,
             Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id, .. } => id,
-            Command::Alarm {
-                action: AlarmAction::Get,
-                ..
-            } => return,
+            Command::Alarm { action: AlarmAction::Get, .. } => return,
             Command::CheckpointLeases { term, ref leases } => {
                 self.checkpoints_until = at.index;
                 // Apply rejects the checkpoints of an earlier leader.
                 if term == at.term {
-                    self.checkpoints
-                        .extend(leases.iter().map(|(id, change)| (*id, (at.index, *change))));
+                    self.checkpoints.extend(leases.iter().map(|(id, change)| (*id, (at.index, *change))));
                 }
                 return;
             }
@@ -198,10 +188,7 @@ impl UnappliedLeases {
             Some((index, LeaseCheckpoint::Clear)) if *index <= committed => None,
             Some((_, LeaseCheckpoint::Remaining(seconds))) => Some(*seconds),
             Some(_) => Some(i64::MAX),
-            None => state
-                .leases
-                .checkpoint(lease)
-                .filter(|seconds| Some(*seconds) < state.leases.ttl(lease)),
+            None => state.leases.checkpoint(lease).filter(|seconds| Some(*seconds) < state.leases.ttl(lease)),
         }
     }
 
@@ -241,9 +228,7 @@ impl Logged {
     fn is_accepted(&self, state: &State) -> bool {
         let actor = self.command.actor();
         let is_permitted = match self.command.inner() {
-            Command::LeaseRevoke {
-                expiry_term: None, ..
-            } => state.auth.check_root(actor).is_ok(),
+            Command::LeaseRevoke { expiry_term: None, .. } => state.auth.check_root(actor).is_ok(),
             Command::LeaseGrant { .. } => state.auth.check_identified(actor).is_ok(),
             _ => true,
         };

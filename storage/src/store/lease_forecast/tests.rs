@@ -22,26 +22,15 @@ fn revoke(expiry_term: Option<u64>) -> Command {
 }
 
 fn no_space(action: AlarmAction) -> Command {
-    Command::Alarm {
-        action,
-        member: 1,
-        alarm: AlarmKind::NoSpace,
-    }
+    Command::Alarm { action, member: 1, alarm: AlarmKind::NoSpace }
 }
 
 fn as_user(name: &str, command: Command) -> Command {
-    Command::AsUser {
-        actor: Actor::named(name),
-        command: Box::new(command),
-    }
+    Command::AsUser { actor: Actor::named(name), command: Box::new(command) }
 }
 
 fn entry(seq: u64, low: u64, command: Command) -> Bytes {
-    let id = CommandId {
-        origin: 2,
-        session: 1,
-        seq,
-    };
+    let id = CommandId { origin: 2, session: 1, seq };
     encode_batch(&[Proposal { id, low, command }])
 }
 
@@ -78,10 +67,7 @@ fn committed_commands_decide_before_they_are_applied() {
     assert_eq!(forecast(with_lease(), vec![revoke(None)], 0), Gone);
     assert_eq!(forecast(with_lease(), vec![revoke(Some(1))], 0), Gone);
     assert_eq!(forecast(with_lease(), vec![revoke(Some(0))], 0), Exists(5));
-    assert_eq!(
-        forecast(with_lease(), vec![revoke(None), grant(9)], 0),
-        Granted(9)
-    );
+    assert_eq!(forecast(with_lease(), vec![revoke(None), grant(9)], 0), Granted(9));
 }
 
 #[test]
@@ -100,10 +86,7 @@ fn with_auth_only_a_revocation_by_root_is_certain() {
         let level = FeatureLevel::Two;
         fixture.run(Command::SetFeatureLevel { level }).unwrap();
         for change in [
-            AuthChange::UserAdd {
-                user: user.clone(),
-                hash: None,
-            },
+            AuthChange::UserAdd { user: user.clone(), hash: None },
             AuthChange::UserGrantRole { user, role },
             AuthChange::Enable { token_key: None },
         ] {

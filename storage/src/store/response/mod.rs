@@ -127,13 +127,7 @@ struct Moment {
 
 impl<'a> Responder<'a> {
     pub(crate) fn new(shared: &'a Arc<Shared>, mode: ResponseReads) -> Self {
-        Self {
-            shared,
-            mode,
-            operations: 0,
-            deferred: Vec::new(),
-            saved_keys: SavedKeys::default(),
-        }
+        Self { shared, mode, operations: 0, deferred: Vec::new(), saved_keys: SavedKeys::default() }
     }
 
     /// Handles a put or delete, before it changes `state`. Returns the pairs it replaces if they are `wanted`
@@ -151,11 +145,7 @@ impl<'a> Responder<'a> {
             self.operations += 1;
             return Ok(Vec::new());
         }
-        let range = Range {
-            key: key.clone(),
-            range_end: range_end.clone(),
-            ..Range::default()
-        };
+        let range = Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() };
         Ok(self.range(state, &range)?.kvs)
     }
 
@@ -206,40 +196,23 @@ impl<'a> Responder<'a> {
         let view_of = self.saved_keys.finish(&state.index);
         let reads = self.deferred.into_iter().map(|(operation, range, moment)| {
             let (basis, earlier) = match moment {
-                Some(Moment {
-                    keys,
-                    present,
-                    complete,
-                }) => {
+                Some(Moment { keys, present, complete }) => {
                     let (root, earlier) = view_of(keys);
-                    (
-                        Basis {
-                            root,
-                            present,
-                            complete,
-                        },
-                        Some(earlier),
-                    )
+                    (Basis { root, present, complete }, Some(earlier))
                 }
                 // The range names a revision, so it uses the index as it is after the command. Counting the
                 // keys at a past revision starts from the count in the root, and undoes the changes of whole
                 // revisions. A root from the middle of a transaction would give a wrong count.
                 None => {
-                    let basis = Basis {
-                        root: state.index.root(),
-                        present: state.revision,
-                        complete: state.revision,
-                    };
+                    let basis =
+                        Basis { root: state.index.root(), present: state.revision, complete: state.revision };
                     (basis, None)
                 }
             };
             let query = RangeQuery::seeing(earlier, self.shared, state, basis, &range, true);
             (operation, query)
         });
-        Applied::Deferred(Box::new(DeferredResponse {
-            outline: applied,
-            reads: reads.collect(),
-        }))
+        Applied::Deferred(Box::new(DeferredResponse { outline: applied, reads: reads.collect() }))
     }
 }
 

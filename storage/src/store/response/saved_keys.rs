@@ -28,12 +28,7 @@ static EMPTY_ROOT: LazyLock<IndexRoot> = LazyLock::new(IndexRoot::default);
 /// What one read has saved. It becomes an [`Earlier`] once its period has ended.
 pub(super) enum Saved {
     Only(Option<KeyMeta>),
-    Undone {
-        period: usize,
-        seen: usize,
-        keys: u64,
-        bytes: u64,
-    },
+    Undone { period: usize, seen: usize, keys: u64, bytes: u64 },
 }
 
 /// The periods of one command.
@@ -96,22 +91,9 @@ impl SavedKeys {
         self.end_period(index);
         move |saved| match saved {
             Saved::Only(live) => (EMPTY_ROOT.clone(), Earlier::Only(live)),
-            Saved::Undone {
-                period,
-                seen,
-                keys,
-                bytes,
-            } => {
+            Saved::Undone { period, seen, keys, bytes } => {
                 let (root, replaced) = self.ended[period].clone();
-                (
-                    root,
-                    Earlier::Undone {
-                        replaced,
-                        seen,
-                        keys,
-                        bytes,
-                    },
-                )
+                (root, Earlier::Undone { replaced, seen, keys, bytes })
             }
         }
     }

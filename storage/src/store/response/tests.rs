@@ -29,16 +29,8 @@ impl ApplySink for Sink {
 
 fn apply(fixture: &mut Fixture, command: Command, reads: ResponseReads) -> Result<Applied, Fault> {
     let index = fixture.store.applied().unwrap().index + 1;
-    let id = CommandId {
-        origin: 2,
-        session: 1,
-        seq: index,
-    };
-    let batch = encode_batch([&Proposal {
-        id,
-        low: index,
-        command,
-    }]);
+    let id = CommandId { origin: 2, session: 1, seq: index };
+    let batch = encode_batch([&Proposal { id, low: index, command }]);
     let mut sink = Sink(reads, None);
     let at = LogPosition { term: 1, index };
     fixture.store.apply_batch(at, &batch, &mut sink)?;
@@ -46,33 +38,18 @@ fn apply(fixture: &mut Fixture, command: Command, reads: ResponseReads) -> Resul
 }
 
 fn range_of_a(revision: i64) -> TxnOp {
-    TxnOp::Range(Range {
-        key: "a".into(),
-        revision,
-        ..Range::default()
-    })
+    TxnOp::Range(Range { key: "a".into(), revision, ..Range::default() })
 }
 
 fn txn(success: Vec<TxnOp>) -> Txn {
-    Txn {
-        success,
-        ..Txn::default()
-    }
+    Txn { success, ..Txn::default() }
 }
 
 /// The record of key `a` is removed from the database, so any attempt to read it is a fault.
 #[test]
 fn apply_reads_no_record_for_a_response_that_is_skipped_or_deferred() {
-    let put_a = Put {
-        key: "a".into(),
-        prev_kv: true,
-        ..Put::default()
-    };
-    let delete_a = DeleteRange {
-        key: "a".into(),
-        prev_kv: true,
-        ..DeleteRange::default()
-    };
+    let put_a = Put { key: "a".into(), prev_kv: true, ..Put::default() };
+    let delete_a = DeleteRange { key: "a".into(), prev_kv: true, ..DeleteRange::default() };
     let operations = [
         range_of_a(0),
         range_of_a(2),
@@ -81,10 +58,7 @@ fn apply_reads_no_record_for_a_response_that_is_skipped_or_deferred() {
         TxnOp::DeleteRange(delete_a.clone()),
     ];
     let txns = operations.map(|operation| Command::Txn(txn(vec![operation])));
-    for command in txns
-        .into_iter()
-        .chain([Command::Put(put_a), Command::DeleteRange(delete_a)])
-    {
+    for command in txns.into_iter().chain([Command::Put(put_a), Command::DeleteRange(delete_a)]) {
         for reads in [ResponseReads::Skip, DEFER, ResponseReads::Inline] {
             let mut fixture = Fixture::new();
             fixture.run(put("a", "1")).unwrap();
@@ -119,10 +93,7 @@ fn compacted_after_a_deferred_read() -> (Fixture, Box<DeferredResponse>) {
 
 fn assert_compacted(deferred: &DeferredResponse) {
     let read = deferred.read_within(usize::MAX);
-    assert!(
-        matches!(read, Err(ReadError::Rejected(Rejected::Compacted))),
-        "{read:?}"
-    );
+    assert!(matches!(read, Err(ReadError::Rejected(Rejected::Compacted))), "{read:?}");
 }
 
 #[test]
@@ -191,11 +162,9 @@ fn deferred_reads_see_the_state_at_their_place_in_the_transaction() {
                 _ => key(first + random.below(400)),
             };
             match random.below(20) {
-                0 if round % 4 == 3 => TxnOp::DeleteRange(DeleteRange {
-                    key: key(first),
-                    range_end,
-                    prev_kv: true,
-                }),
+                0 if round % 4 == 3 => {
+                    TxnOp::DeleteRange(DeleteRange { key: key(first), range_end, prev_kv: true })
+                }
                 0..10 => TxnOp::Range(Range {
                     key: key(first),
                     range_end,
@@ -213,23 +182,14 @@ fn deferred_reads_see_the_state_at_their_place_in_the_transaction() {
         let Applied::Deferred(deferred) = apply(&mut deferring, command, DEFER).unwrap() else {
             panic!("no read may be inline");
         };
-        assert!(
-            deferred.read_within(usize::MAX).unwrap() == Some(expected),
-            "round {round}"
-        );
+        assert!(deferred.read_within(usize::MAX).unwrap() == Some(expected), "round {round}");
         for (_, query) in &deferred.reads {
             let whole = query.read_within(&mut { usize::MAX }).unwrap().unwrap();
             assert_eq!(query.keys(), whole.count);
             // A cursor that sorts by value holds the values, even if it returns only keys.
             let (measured, returned) = (query.measure(1 << 20).unwrap(), RangeSize::of(&whole));
             let largest_record = measured.largest_record.max(returned.largest_record);
-            assert_eq!(
-                measured,
-                RangeSize {
-                    largest_record,
-                    ..returned
-                }
-            );
+            assert_eq!(measured, RangeSize { largest_record, ..returned });
             let mut cursor = query.cursor();
             let batches = std::iter::repeat_with(|| cursor.next_batch(1000, SortLimits::new(1000, 1 << 20)));
             let streamed = batches.map(Result::unwrap).take_while(|batch| !batch.is_empty());

@@ -20,9 +20,7 @@ pub(in crate::tables) struct Group([AtomicU32; GROUP_BLOCKS]);
 impl Group {
     fn from_page(page: &[u8; PAGE_BYTES]) -> Self {
         let (checksums, _) = page.as_chunks::<CRC_BYTES>();
-        Self(std::array::from_fn(|place| {
-            AtomicU32::new(u32::from_le_bytes(checksums[place]))
-        }))
+        Self(std::array::from_fn(|place| AtomicU32::new(u32::from_le_bytes(checksums[place]))))
     }
 
     fn to_page(&self) -> Vec<u8> {
@@ -125,11 +123,7 @@ mod tests {
             checksums.changed(number);
         }
         checksums.cut(4);
-        let left: Vec<_> = checksums
-            .take_changed()
-            .into_iter()
-            .map(|(number, _)| number)
-            .collect();
+        let left: Vec<_> = checksums.take_changed().into_iter().map(|(number, _)| number).collect();
         assert_eq!(left, [0]);
         // The file grew again: it has zeros there.
         assert_eq!(checksums.load(4, &[0; PAGE_BYTES]).get(0), 0);

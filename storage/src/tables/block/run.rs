@@ -54,8 +54,7 @@ impl BlockRun {
         }
         waiting.content.extend_from_slice(content);
         let all = (waiting.content.len() / BLOCK_BYTES) as u64;
-        self.blocks
-            .store((first + count - all) << 8 | all, Ordering::Release);
+        self.blocks.store((first + count - all) << 8 | all, Ordering::Release);
         Ok(())
     }
 

@@ -32,10 +32,7 @@ pub(in crate::tables) struct Decoder {
 impl Decoder {
     /// Returns a decoder that can read the state record alone.
     pub(in crate::tables) fn of_state(keyring: Keyring) -> Self {
-        Self {
-            keyring,
-            ..Self::default()
-        }
+        Self { keyring, ..Self::default() }
     }
 
     /// Returns the row that `stored` holds, or `None` if it is corrupt. Rows that are decoded with the same

@@ -59,10 +59,7 @@ impl Packing {
     pub(in crate::tables) fn pack(&mut self, rows: &[NewRow]) -> Vec<Packed> {
         let method = Method {
             compresses: self.compresses,
-            dictionary: self
-                .dictionary
-                .as_ref()
-                .map(|(number, dictionary)| (*number, &**dictionary)),
+            dictionary: self.dictionary.as_ref().map(|(number, dictionary)| (*number, &**dictionary)),
             key: self.key.as_ref().map(|(slot, key)| (*slot, key)),
         };
         self.packer.pack(rows, method)
@@ -99,21 +96,14 @@ impl Encoder {
             file.slots.push(active);
         }
         let slot = file.slots.iter().position(|slot| *slot == active);
-        file.active_slot = slot
-            .and_then(|slot| slot.try_into().ok())
-            .expect("slots are bounded");
+        file.active_slot = slot.and_then(|slot| slot.try_into().ok()).expect("slots are bounded");
         let find = |slot: &Option<_>| slot.map(|id| encoding.keys.find(id, newest.path())).transpose();
         let mut decoder = Decoder::of_state(encoding.keys.clone());
         decoder.slots = file.slots.iter().map(find).collect::<Result<_, _>>()?;
         let (mut active_dictionary, mut contents) = (None, BTreeMap::new());
         for &number in file.dictionaries.keys() {
-            let corrupt = || {
-                Fault::damaged(
-                    newest.path(),
-                    0,
-                    format!("dictionary {number} is missing or corrupt"),
-                )
-            };
+            let corrupt =
+                || Fault::damaged(newest.path(), 0, format!("dictionary {number} is missing or corrupt"));
             let value = newest.dictionary(number)?.ok_or_else(corrupt)?;
             let content = open_dictionary(&decoder, number, &value).ok_or_else(corrupt)?;
             let digested = DDict::try_create(&content).ok_or_else(corrupt)?;
@@ -188,8 +178,7 @@ impl Encoder {
     pub(in crate::tables) fn end_packing(&mut self, packing: Packing, rows: &[NewRow], packed: &[Packed]) {
         if packing.compresses {
             let plain = rows.iter().map(|(_, row)| row.kv.len() as u64).sum();
-            self.trainer
-                .record(plain, packed.iter().map(|row| row.payload.len() as u64).sum());
+            self.trainer.record(plain, packed.iter().map(|row| row.payload.len() as u64).sum());
         }
         self.packer = packing.packer;
     }
@@ -229,13 +218,8 @@ impl Encoder {
         if let Some(key) = self.active_key() {
             key.seal(Purpose::Dictionary, (0, number.into()), &[], &mut content);
         }
-        self.unwritten.push((
-            number,
-            dictionary::encode(number, self.file.active_slot, &content),
-        ));
-        Arc::make_mut(&mut self.decoder)
-            .dictionaries
-            .insert(number, Arc::new(decompressing));
+        self.unwritten.push((number, dictionary::encode(number, self.file.active_slot, &content)));
+        Arc::make_mut(&mut self.decoder).dictionaries.insert(number, Arc::new(decompressing));
         self.file.dictionaries.insert(number, 0);
         self.file.active_dictionary = number;
         self.active_dictionary = Some(Arc::new(compressing));
@@ -259,9 +243,7 @@ impl Encoder {
         counts: Counts,
     ) -> Result<Vec<u8>, redb::Error> {
         for (number, value) in self.unwritten.drain(..) {
-            transaction
-                .open_table(DICTIONARIES)?
-                .insert(number, value.as_slice())?;
+            transaction.open_table(DICTIONARIES)?.insert(number, value.as_slice())?;
         }
         if !self.compresses && self.active_dictionary.take().is_some() {
             self.file.active_dictionary = 0;

@@ -30,33 +30,17 @@ pub fn decode_stored(bytes: &[u8]) {
     encoder.ignore_level();
     encoder.begin(&Meta::default());
     let revision = Revision::new(2, 0);
-    let row = Row {
-        kv: Bytes::from(rest[..rest.len().min(4096)].repeat(4)),
-        ..Row::default()
-    };
+    let row = Row { kv: Bytes::from(rest[..rest.len().min(4096)].repeat(4)), ..Row::default() };
     let packed = encoder.pack(&[(revision, Arc::new(row.clone()))]).remove(0);
     let mut decoder = Decoder::clone(&encoder.decoder());
-    decoder
-        .dictionaries
-        .extend(DDict::try_create(rest).map(|dictionary| (1, Arc::new(dictionary))));
-    let decode = |head, payload: &[u8]| {
-        decoder.row(
-            revision,
-            Stored {
-                head,
-                payload: payload.into(),
-            },
-            None,
-        )
-    };
+    decoder.dictionaries.extend(DDict::try_create(rest).map(|dictionary| (1, Arc::new(dictionary))));
+    let decode = |head, payload: &[u8]| decoder.row(revision, Stored { head, payload: payload.into() }, None);
     assert_eq!(decode(packed.head, &packed.payload), Some(row));
 
     let (mut head, mut payload) = (packed.head, packed.payload.to_vec());
     if mode & 2 != 0 {
-        head.compressed = Some(Compressed {
-            dictionary: mode >> 6,
-            plain_bytes: u32::from(*stated) << (mode >> 3 & 7),
-        });
+        head.compressed =
+            Some(Compressed { dictionary: mode >> 6, plain_bytes: u32::from(*stated) << (mode >> 3 & 7) });
     }
     if mode & 4 != 0 {
         payload = rest.to_vec();

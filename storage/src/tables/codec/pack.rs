@@ -61,11 +61,7 @@ impl Packer {
             part_bytes += row.kv.len();
             part_bytes >= PART_BYTES && std::mem::take(&mut part_bytes) > 0
         });
-        let new_part = |rows| Part {
-            rows,
-            misses: self.misses,
-            packed: Vec::new(),
-        };
+        let new_part = |rows| Part { rows, misses: self.misses, packed: Vec::new() };
         let mut parts: Vec<_> = parts.map(new_part).collect();
         let has_work = (method.compresses && !self.misses.are_many()) || method.key.is_some();
         // The caller waits for the helpers, so a single one would only add the cost of its thread.
@@ -85,9 +81,7 @@ impl Packer {
     }
 
     fn pack_part(&self, part: &mut Part<'_>, method: Method<'_>) {
-        let mut context = method
-            .compresses
-            .then(|| self.contexts.lock().pop().unwrap_or_else(CCtx::create));
+        let mut context = method.compresses.then(|| self.contexts.lock().pop().unwrap_or_else(CCtx::create));
         part.packed.reserve_exact(part.rows.len());
         let mut frame = Vec::new();
         let dictionary = method.dictionary.map(|(_, dictionary)| dictionary);
@@ -100,8 +94,7 @@ impl Packer {
                 }),
                 _ => None,
             };
-            part.packed
-                .push(pack_row(*revision, row, compressed.map(|()| &frame[..]), method));
+            part.packed.push(pack_row(*revision, row, compressed.map(|()| &frame[..]), method));
         }
         self.contexts.lock().extend(context);
     }
@@ -139,12 +132,7 @@ fn pack_row(revision: Revision, row: &Row, frame: Option<&[u8]>, method: Method<
             let content = frame.unwrap_or(&row.kv);
             let mut sealed = Vec::with_capacity(content.len() + TAG_BYTES);
             sealed.extend_from_slice(content);
-            key.seal(
-                Purpose::Row,
-                (revision.main, revision.sub),
-                &head.context(),
-                &mut sealed,
-            );
+            key.seal(Purpose::Row, (revision.main, revision.sub), &head.context(), &mut sealed);
             sealed.into()
         }
     };

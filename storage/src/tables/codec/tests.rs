@@ -56,10 +56,7 @@ struct Model {
 
 impl Model {
     fn at_level(level: u8) -> Self {
-        let meta = Meta {
-            sessions: [&[level], SECRET].concat().into(),
-            ..Meta::default()
-        };
+        let meta = Meta { sessions: [&[level], SECRET].concat().into(), ..Meta::default() };
         let rows = BTreeMap::new();
         Self { rows, meta }
     }
@@ -71,11 +68,8 @@ impl Model {
             let mut random = Random::new(seed);
             Vec::from_iter((0..bytes).map(|_| random.below(256) as u8))
         };
-        let mut batch = WriteBatch {
-            deletes,
-            leases_put: vec![LeaseRow { id: 7, ttl: 9 }],
-            ..WriteBatch::default()
-        };
+        let mut batch =
+            WriteBatch { deletes, leases_put: vec![LeaseRow { id: 7, ttl: 9 }], ..WriteBatch::default() };
         for _ in 0..count {
             self.meta.revision += 1;
             let main = self.meta.revision;
@@ -104,11 +98,7 @@ impl Model {
             .unwrap();
         assert!(scanned == self.rows);
         let (revisions, mut listed) = (Vec::from_iter(self.rows.keys().copied()), BTreeMap::new());
-        tables
-            .look_up(&revisions, |place, row| {
-                drop(listed.insert(revisions[place], row))
-            })
-            .unwrap();
+        tables.look_up(&revisions, |place, row| drop(listed.insert(revisions[place], row))).unwrap();
         assert!(listed == self.rows);
         assert_eq!(tables.meta().unwrap(), self.meta);
         assert_eq!(tables.leases().unwrap(), [LeaseRow { id: 7, ttl: 9 }]);
@@ -126,10 +116,7 @@ fn file_encoding(tables: &Tables) -> FileEncoding {
 
 fn has_secret(disk: &FaultyDisk) -> bool {
     let has = |(path, _): &(std::path::PathBuf, u64)| {
-        disk.bytes(path)
-            .unwrap()
-            .windows(SECRET.len())
-            .any(|part| part == SECRET)
+        disk.bytes(path).unwrap().windows(SECRET.len()).any(|part| part == SECRET)
     };
     disk.files().iter().any(has)
 }
@@ -152,19 +139,10 @@ fn every_encoding_returns_the_same_rows_and_counts_the_same_bytes() {
         let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
         let tables = open(&disk, compression, Keyring::new(&keys(&[1]), encrypts)).unwrap();
         model.write(&tables, 1, 300, Vec::new());
-        model.write(
-            &tables,
-            1,
-            300,
-            (30..90).map(|main| Revision::new(main, 0)).collect(),
-        );
+        model.write(&tables, 1, 300, (30..90).map(|main| Revision::new(main, 0)).collect());
         model.check(&tables);
         let stored = tables.writer.lock().ledger.counts.stored_bytes();
-        assert_eq!(
-            stored < tables.size().in_use / 3,
-            compression == Compression::On,
-            "{stored}"
-        );
+        assert_eq!(stored < tables.size().in_use / 3, compression == Compression::On, "{stored}");
         sizes.push(tables.size().in_use);
         drop(tables);
         assert_eq!(has_secret(&disk), !encrypts);
@@ -203,10 +181,8 @@ fn new_kinds_of_rows_get_a_dictionary_which_leaves_with_its_last_row() {
     let before = tables.newest();
     fill(&mut model, 2);
     assert_eq!(file_encoding(&tables).dictionaries.len(), 2);
-    let (first, all) = (
-        model.rows.first_key_value().unwrap().1.clone(),
-        model.rows.keys().copied().collect(),
-    );
+    let (first, all) =
+        (model.rows.first_key_value().unwrap().1.clone(), model.rows.keys().copied().collect());
     model.write(&tables, 2, 5, all);
     assert_eq!(file_encoding(&tables).dictionaries, [(2, 5)].into());
     assert_eq!(tables.newest().dictionary(1).unwrap(), None);
@@ -251,11 +227,7 @@ fn a_database_at_the_limit_of_dictionaries_needs_no_rewrite_and_reuses_them() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
     let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
     for kind in 1..=16 {
-        assert_eq!(
-            write_until_switch(&mut model, &tables, kind),
-            kind <= 15,
-            "{kind}"
-        );
+        assert_eq!(write_until_switch(&mut model, &tables, kind), kind <= 15, "{kind}");
     }
     assert_eq!(file_encoding(&tables).dictionaries.len(), 15);
     assert!(!tables.encoding_state().needs_rewrite);
@@ -288,9 +260,7 @@ fn rows_that_are_compressed_ahead_of_their_write_keep_their_dictionaries() {
         let mut loader = RowLoader::new(tables);
         for kind in [1, 2, 1] {
             for _ in 0..12 {
-                loader
-                    .append(model.write(&source, kind, 50, Vec::new()).rows)
-                    .unwrap();
+                loader.append(model.write(&source, kind, 50, Vec::new()).rows).unwrap();
             }
         }
         let tables = loader.finish().unwrap();
@@ -304,17 +274,8 @@ fn rows_that_are_compressed_ahead_of_their_write_keep_their_dictionaries() {
 #[test]
 fn keys_are_added_rotated_and_removed_and_each_is_needed_until_the_rewrite() {
     let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
-    model.write(
-        &open(&disk, Compression::On, Keyring::default()).unwrap(),
-        1,
-        100,
-        Vec::new(),
-    );
-    for (during, encrypts, after) in [
-        (&[1][..], true, &[1][..]),
-        (&[2, 1], true, &[2]),
-        (&[2], false, &[]),
-    ] {
+    model.write(&open(&disk, Compression::On, Keyring::default()).unwrap(), 1, 100, Vec::new());
+    for (during, encrypts, after) in [(&[1][..], true, &[1][..]), (&[2, 1], true, &[2]), (&[2], false, &[])] {
         let tables = open(&disk, Compression::On, Keyring::new(&keys(during), encrypts)).unwrap();
         model.write(&tables, 1, 100, Vec::new());
         assert!(tables.encoding_state().has_stale_keys);
@@ -336,12 +297,7 @@ fn keys_are_added_rotated_and_removed_and_each_is_needed_until_the_rewrite() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
 fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
     let (disk, mut model, mut random) = (FaultyDisk::new(), Model::at_level(3), Random::new(5));
-    model.write(
-        &open(&disk, Compression::Off, Keyring::default()).unwrap(),
-        1,
-        120,
-        Vec::new(),
-    );
+    model.write(&open(&disk, Compression::Off, Keyring::default()).unwrap(), 1, 120, Vec::new());
     let tables = open(&disk, Compression::On, encrypting_with(&[1])).unwrap();
     let (reader, original) = (tables.newest(), model.clone());
     let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
@@ -352,34 +308,19 @@ fn a_rewrite_follows_writes_and_deletes_and_survives_a_crash_at_any_call() {
         disk.record(Recording::Off);
         for moment in moments {
             model.check(
-                &open(
-                    &moment.crash(random.number()),
-                    Compression::On,
-                    encrypting_with(&[1]),
-                )
-                .unwrap(),
+                &open(&moment.crash(random.number()), Compression::On, encrypting_with(&[1])).unwrap(),
             );
         }
         if let Some(replaced) = replaced {
             break replaced;
         }
-        let deletes = model
-            .rows
-            .keys()
-            .copied()
-            .filter(|_| random.chance(1, 20))
-            .collect();
+        let deletes = model.rows.keys().copied().filter(|_| random.chance(1, 20)).collect();
         rewrite.follow(&model.write(&tables, 1, 3, deletes));
     };
     model.write(&tables, 1, 3, Vec::new());
     model.check(&tables);
     assert!(replaced.is_in_use());
-    assert!(
-        original
-            .rows
-            .iter()
-            .all(|(at, row)| reader.row(*at).unwrap().as_ref() == Some(row))
-    );
+    assert!(original.rows.iter().all(|(at, row)| reader.row(*at).unwrap().as_ref() == Some(row)));
     drop(reader);
     assert!(!replaced.is_in_use());
 }
@@ -454,12 +395,8 @@ fn a_forged_frame_length_tag_or_plaintext_row_is_never_served() {
     type Forgery = fn(&mut Head, &mut Vec<u8>);
     let forgeries: [(bool, Forgery); 7] = [
         (false, |_, frame| frame.truncate(frame.len() - 1)),
-        (false, |head, _| {
-            head.compressed.as_mut().unwrap().plain_bytes -= 1
-        }),
-        (false, |head, _| {
-            head.compressed.as_mut().unwrap().plain_bytes = u32::MAX
-        }),
+        (false, |head, _| head.compressed.as_mut().unwrap().plain_bytes -= 1),
+        (false, |head, _| head.compressed.as_mut().unwrap().plain_bytes = u32::MAX),
         (false, |head, _| head.compressed.as_mut().unwrap().dictionary = 9),
         (true, |_, sealed| *sealed.last_mut().unwrap() ^= 1),
         (true, |head, _| head.tombstone = true),
@@ -483,17 +420,9 @@ fn a_forged_frame_length_tag_or_plaintext_row_is_never_served() {
         }
         transaction.commit().unwrap();
         tables.write(&WriteBatch::default(), true).unwrap();
-        assert!(
-            matches!(tables.read(revision), Err(Fault::Damaged { .. })),
-            "{number}"
-        );
+        assert!(matches!(tables.read(revision), Err(Fault::Damaged { .. })), "{number}");
         let all = Vec::from_iter((2..100).map(|main| Revision::new(main, 0)));
-        assert!(
-            tables
-                .look_up(&all, |place, _| assert_ne!(all[place], revision))
-                .is_err(),
-            "{number}"
-        );
+        assert!(tables.look_up(&all, |place, _| assert_ne!(all[place], revision)).is_err(), "{number}");
     }
 }
 
@@ -506,26 +435,17 @@ fn a_changed_dictionary_is_refused_at_startup() {
     *value.last_mut().unwrap() ^= 1;
     let mut transaction = tables.newest().engine.database.begin_write().unwrap();
     transaction.set_quick_repair(true);
-    transaction
-        .open_table(DICTIONARIES)
-        .unwrap()
-        .insert(1, value.as_slice())
-        .unwrap();
+    transaction.open_table(DICTIONARIES).unwrap().insert(1, value.as_slice()).unwrap();
     transaction.commit().unwrap();
     drop(tables);
     let fault = open(&disk, Compression::On, Keyring::default()).err().unwrap();
-    assert!(
-        fault.to_string().contains("dictionary 1 is missing or corrupt"),
-        "{fault}"
-    );
+    assert!(fault.to_string().contains("dictionary 1 is missing or corrupt"), "{fault}");
 }
 
 #[test]
 fn the_fuzz_target_holds_for_random_bytes() {
     let mut random = Random::new(3);
     for _ in 0..2000 {
-        super::fuzz::decode_stored(&Vec::from_iter(
-            (0..random.below(200)).map(|_| random.below(256) as u8),
-        ));
+        super::fuzz::decode_stored(&Vec::from_iter((0..random.below(200)).map(|_| random.below(256) as u8)));
     }
 }

@@ -95,10 +95,7 @@ impl Trainer {
         if self.since_attempt < self.interval {
             return None;
         }
-        for (_, row) in rows
-            .iter()
-            .filter(|(_, row)| row.kv.len() >= COMPRESSED_BYTES_MIN)
-        {
+        for (_, row) in rows.iter().filter(|(_, row)| row.kv.len() >= COMPRESSED_BYTES_MIN) {
             let sample = &row.kv[..row.kv.len().min(SAMPLE_BYTES_MAX)];
             self.samples.reserve_exact(SAMPLES_BYTES - self.samples.len());
             self.samples.extend_from_slice(sample);
@@ -156,22 +153,14 @@ impl Trainer {
             sizes.sum::<usize>()
         };
         let beats = |bytes: usize, other: usize| bytes * 10 <= other * 9;
-        let Dictionaries {
-            contents,
-            active,
-            has_room,
-        } = dictionaries;
+        let Dictionaries { contents, active, has_room } = dictionaries;
         let active_bytes = stored_bytes(contents.get(&active));
         let others = contents.iter().filter(|(number, _)| **number != active);
         let others = others.map(|(number, content)| (stored_bytes(Some(content)), *number));
         let (best_bytes, best) = others.fold((active_bytes, active), Ord::min);
         if has_room
-            && let Some(content) = zdict::train(
-                samples,
-                trained,
-                DICTIONARY_BYTES_MAX.min(samples.len() / 8),
-                LEVEL,
-            )
+            && let Some(content) =
+                zdict::train(samples, trained, DICTIONARY_BYTES_MAX.min(samples.len() / 8), LEVEL)
             && beats(stored_bytes(Some(&content)), best_bytes)
         {
             return Some(Choice::New(content));

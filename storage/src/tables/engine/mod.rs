@@ -55,9 +55,7 @@ pub(super) struct Engine {
 impl Engine {
     /// Creates an empty database in a new file. The file is not synced until [`BlockFile::keep`] is called.
     pub(super) fn create(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Self, Fault> {
-        let file = disk
-            .open(path, true)
-            .map_err(|error| Fault::io("create", path, error))?;
+        let file = disk.open(path, true).map_err(|error| Fault::io("create", path, error))?;
         let file = BlockFile::create(file, path)?;
         file.make_disposable();
         Self::over(Arc::new(file), cache_bytes)
@@ -100,9 +98,7 @@ impl Engine {
 }
 
 fn open_locked(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, Fault> {
-    let file = disk
-        .open(path, false)
-        .map_err(|error| Fault::io("open", path, error))?;
+    let file = disk.open(path, false).map_err(|error| Fault::io("open", path, error))?;
     file.try_lock().map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => Fault::Unusable {
             path: path.to_owned(),
@@ -126,19 +122,14 @@ pub(super) fn fault(file: &BlockFile, error: impl Into<redb::Error>) -> Fault {
         redb::Error::Io(error) => Fault::io("access", path, error),
         redb::Error::Corrupted(what) => Fault::damaged(path, 0, format!("{what}; {RESCUE}")),
         // Kelson writes only one version of redb's format, so any other version is corruption.
-        redb::Error::UpgradeRequired(version) => Fault::damaged(
-            path,
-            0,
-            format!("a commit record has unsupported redb format {version}"),
-        ),
+        redb::Error::UpgradeRequired(version) => {
+            Fault::damaged(path, 0, format!("a commit record has unsupported redb format {version}"))
+        }
         redb::Error::RepairAborted => Fault::damaged(path, 0, "the newest commit is incomplete"),
         error @ (redb::Error::TableDoesNotExist(_)
         | redb::Error::TableTypeMismatch { .. }
         | redb::Error::TypeDefinitionChanged { .. }
         | redb::Error::TableIsMultimap(_)) => Fault::damaged(path, 0, error.to_string()),
-        error => Fault::Engine {
-            path: path.to_owned(),
-            what: error.to_string(),
-        },
+        error => Fault::Engine { path: path.to_owned(), what: error.to_string() },
     }
 }

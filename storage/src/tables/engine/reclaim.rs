@@ -92,11 +92,7 @@ impl FreeSpace {
     /// commit uses, or `None` if its allocator state cannot be read.
     pub(in crate::tables) fn plan(&mut self, file: &BlockFile) -> Result<Option<u64>, Fault> {
         self.is_planned = true;
-        let Some(Free {
-            blocks: mut spare,
-            total,
-        }) = Free::in_newest_commit(file)?
-        else {
+        let Some(Free { blocks: mut spare, total }) = Free::in_newest_commit(file)? else {
             return Ok(None);
         };
         let used = total.saturating_sub(spare.len());
@@ -132,10 +128,7 @@ impl FreeSpace {
 /// Returns holes that cover up to `wanted` blocks of `spare`, in reverse order of punching. The longest runs
 /// are chosen first, and among equal ones those nearest to the end of the file.
 fn longest(spare: &BlockSet, mut wanted: u64) -> Vec<Range<u64>> {
-    let mut runs: Vec<_> = spare
-        .runs()
-        .filter(|run| run.end - run.start >= RUN_BLOCKS_MIN)
-        .collect();
+    let mut runs: Vec<_> = spare.runs().filter(|run| run.end - run.start >= RUN_BLOCKS_MIN).collect();
     runs.sort_unstable_by_key(|run| std::cmp::Reverse((run.end - run.start, run.start)));
     let mut holes = Vec::new();
     for run in runs {
@@ -168,10 +161,7 @@ impl Free {
         let Some(root) = root_of_table(file, commit.regions, commit.system_tables, TABLE)? else {
             return Ok(None);
         };
-        let mut free = Self {
-            blocks: BlockSet::default(),
-            total: 0,
-        };
+        let mut free = Self { blocks: BlockSet::default(), total: 0 };
         // Walk the whole table. It has one record for each region, and one that names the transaction which
         // wrote it.
         let mut transaction = None;
@@ -244,9 +234,7 @@ fn last_level(set: &[u8]) -> Option<(u64, &[[u8; 8]])> {
 
 /// Returns the positions of the clear bits among the first `bits` bits of `words`.
 fn zeros(bits: u64, words: &[[u8; 8]]) -> impl Iterator<Item = u64> {
-    let words = (0..)
-        .zip(words)
-        .map(|(place, word)| (place, !u64::from_le_bytes(*word)));
+    let words = (0..).zip(words).map(|(place, word)| (place, !u64::from_le_bytes(*word)));
     words
         .filter(|(_, free)| *free != 0)
         .flat_map(|(place, free)| {
@@ -315,18 +303,11 @@ mod tests {
 
     fn batch(rows: &Model, deletes: Vec<Revision>) -> WriteBatch {
         let rows = rows.iter().map(|(at, bytes)| {
-            let row = Row {
-                tombstone: false,
-                previous: None,
-                kv: Bytes::from(vec![at.main as u8 | 1; *bytes]),
-            };
+            let row =
+                Row { tombstone: false, previous: None, kv: Bytes::from(vec![at.main as u8 | 1; *bytes]) };
             (*at, Arc::new(row))
         });
-        WriteBatch {
-            rows: rows.collect(),
-            deletes,
-            ..WriteBatch::default()
-        }
+        WriteBatch { rows: rows.collect(), deletes, ..WriteBatch::default() }
     }
 
     /// Rows of so many bytes from `from` to `to`.
@@ -369,23 +350,15 @@ mod tests {
         let mut left = all.clone();
         left.retain(|at, _| at.main % 100 == 7);
         let deletes = all.keys().filter(|at| !left.contains_key(at));
-        tables
-            .write(&batch(&Model::new(), deletes.copied().collect()), true)
-            .unwrap();
+        tables.write(&batch(&Model::new(), deletes.copied().collect()), true).unwrap();
         settle(&tables);
         let needed = left.len() as u64 * 16_384;
-        assert!(
-            taken() < needed + needed / 8 + MIB,
-            "{} bytes for {needed}",
-            taken()
-        );
+        assert!(taken() < needed + needed / 8 + MIB, "{} bytes for {needed}", taken());
         assert_eq!(shown(&tables.newest()), left);
         drop(tables);
         let tables = open(&disk);
         assert_eq!(shown(&tables.newest()), left);
-        tables
-            .write(&batch(&rows(4_000, 7_000, 10_000), Vec::new()), true)
-            .unwrap();
+        tables.write(&batch(&rows(4_000, 7_000, 10_000), Vec::new()), true).unwrap();
         left.extend(rows(4_000, 7_000, 10_000));
         drop(tables);
         assert_eq!(shown(&open(&disk).newest()), left);
@@ -415,9 +388,7 @@ mod tests {
             has_more
         } {
             main += 1;
-            tables
-                .write(&batch(&rows(main, main + 1, 10), Vec::new()), false)
-                .unwrap();
+            tables.write(&batch(&rows(main, main + 1, 10), Vec::new()), false).unwrap();
         }
         let freed = 20 * RUN_BLOCKS * BLOCK_BYTES as u64;
         assert!(full - taken() > freed / 4 * 3, "{} of {freed}", full - taken());
@@ -434,9 +405,7 @@ mod tests {
         let tables = open(&disk);
         let all = rows(2, 1_002, 10_000);
         tables.write(&batch(&all, Vec::new()), true).unwrap();
-        tables
-            .write(&batch(&Model::new(), all.into_keys().collect()), true)
-            .unwrap();
+        tables.write(&batch(&Model::new(), all.into_keys().collect()), true).unwrap();
         tables.write(&WriteBatch::default(), true).unwrap();
         assert!(tables.give_back_space().unwrap(), "more holes are planned");
         let length = tables.newest().engine.file.length();
@@ -465,9 +434,7 @@ mod tests {
         let deletes = all.keys().copied().take(20_000).collect();
         tables.write(&batch(&Model::new(), deletes), true).unwrap();
         settle(&tables);
-        tables
-            .write(&batch(&rows(40_000, 40_001, 300), Vec::new()), false)
-            .unwrap();
+        tables.write(&batch(&rows(40_000, 40_001, 300), Vec::new()), false).unwrap();
         let size = tables.size();
         assert!(
             size.allocated < size.in_use * 5 / 4 + MIB,
@@ -482,9 +449,7 @@ mod tests {
         let made = |error| {
             let disk = disk();
             let tables = open(&disk);
-            tables
-                .write(&batch(&rows(2, 1_000, 10_000), Vec::new()), true)
-                .unwrap();
+            tables.write(&batch(&rows(2, 1_000, 10_000), Vec::new()), true).unwrap();
             let deletes = rows(2, 900, 0).into_keys().collect();
             tables.write(&batch(&Model::new(), deletes), true).unwrap();
             tables.write(&WriteBatch::default(), true).unwrap();

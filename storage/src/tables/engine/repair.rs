@@ -62,8 +62,7 @@ pub(super) fn salvage(head: &Head) -> Result<(), Fault> {
         let file = Arc::new(head.blocks());
         file.fill_blank_checksums()?;
         if is_intact(&file, header, header != newest)? {
-            file.sync()
-                .map_err(|error| Fault::io("write", file.path(), error))?;
+            file.sync().map_err(|error| Fault::io("write", file.path(), error))?;
             return head.restore(header);
         }
     }
@@ -89,19 +88,13 @@ fn is_intact(file: &Arc<BlockFile>, mut header: Header, is_superseded: bool) -> 
     }
     let progress = Arc::new(Progress::default());
     let (blocks, reported) = (Backend(Arc::clone(file)), Arc::clone(&progress));
-    let trial = Trial {
-        blocks,
-        header,
-        progress: Arc::clone(&progress),
-    };
+    let trial = Trial { blocks, header, progress: Arc::clone(&progress) };
     let aborted = Builder::new()
         .set_cache_size(CACHE_BYTES)
         .set_repair_callback(move |repair| {
             let is_verified = repair.progress() > PROGRESS_VERIFIED;
             if is_verified && is_superseded {
-                reported
-                    .is_in_last_pass
-                    .store(repair.progress() > PROGRESS_LAST_PASS, Ordering::Relaxed);
+                reported.is_in_last_pass.store(repair.progress() > PROGRESS_LAST_PASS, Ordering::Relaxed);
             } else if repair.progress() > 0.0 {
                 reported.is_verified.store(is_verified, Ordering::Relaxed);
                 repair.abort();

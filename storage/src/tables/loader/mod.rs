@@ -29,11 +29,7 @@ struct Writing(Option<Pending<Result<(), Fault>>>);
 
 impl Loading {
     fn new(tables: Tables) -> Self {
-        Self {
-            tables: Arc::new(tables),
-            writing: Writing(None),
-            thread: None,
-        }
+        Self { tables: Arc::new(tables), writing: Writing(None), thread: None }
     }
 
     /// Waits for the previous job of the thread, and hands it `job`.
@@ -43,9 +39,7 @@ impl Loading {
     ) -> Result<(), Fault> {
         self.writing.wait()?;
         let tables = Arc::clone(&self.tables);
-        let thread = self
-            .thread
-            .get_or_insert_with(|| PassThread::start("kelson-load", 0));
+        let thread = self.thread.get_or_insert_with(|| PassThread::start("kelson-load", 0));
         self.writing.0 = Some(thread.begin(move || job(&tables)));
         Ok(())
     }

@@ -24,10 +24,7 @@ struct PackedRows(Vec<NewRow>, Vec<Packed>);
 impl RowLoader {
     /// Returns a loader for `tables`, which nothing else writes.
     pub(crate) fn new(tables: Tables) -> Self {
-        Self {
-            loading: Loading::new(tables),
-            packed: Arc::default(),
-        }
+        Self { loading: Loading::new(tables), packed: Arc::default() }
     }
 
     /// Returns the database, which may lack the last two batches.
@@ -50,12 +47,7 @@ impl RowLoader {
             };
             let write = || previous.map_or(Ok(()), |previous| previous.write_to(tables));
             let (packed, written) = parallel::both("kelson-compress", || packing.pack(&rows), write);
-            tables
-                .writer
-                .lock()
-                .ledger
-                .encoder
-                .end_packing(packing, &rows, &packed);
+            tables.writer.lock().ledger.encoder.end_packing(packing, &rows, &packed);
             *slot.lock() = Some(PackedRows(rows, packed));
             written
         })
@@ -74,10 +66,7 @@ impl RowLoader {
 impl PackedRows {
     fn write_to(self, tables: &Tables) -> Result<(), Fault> {
         let Self(rows, packed) = self;
-        let batch = WriteBatch {
-            rows,
-            ..WriteBatch::default()
-        };
+        let batch = WriteBatch { rows, ..WriteBatch::default() };
         tables.writer.lock().ledger.packed = Some(packed.into_iter());
         let written = tables.write(&batch, false);
         tables.writer.lock().ledger.packed = None;

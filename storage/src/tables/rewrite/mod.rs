@@ -209,8 +209,7 @@ impl PartialCopy {
         );
         // Mutant: rows that a compaction deletes during a rewrite stay in the copy.
         if !mutant!("rewrite-keeps-deleted") {
-            self.deletes
-                .extend(batch.deletes.iter().filter(|revision| **revision < self.next));
+            self.deletes.extend(batch.deletes.iter().filter(|revision| **revision < self.next));
         }
         let granted = batch.leases_put.iter().map(|lease| lease.id);
         let changed = granted.chain(batch.leases_removed.iter().copied());
@@ -227,9 +226,7 @@ impl PartialCopy {
         if is_durable {
             self.unsynced_bytes = 0;
         }
-        self.tables
-            .write_with(&batch, &checkpoints, is_durable)
-            .map_err(Abandoned)?;
+        self.tables.write_with(&batch, &checkpoints, is_durable).map_err(Abandoned)?;
         fail_point!("defragAfterCopyStep");
         if !is_last {
             self.tables.start_write_back();
@@ -240,10 +237,9 @@ impl PartialCopy {
             "the complete copy lacks a change of the source"
         );
         let (copied, held) = (self.tables.contents(), source.contents());
-        for (name, found, expected) in [
-            ("rows", copied.rows, held.rows),
-            ("leases", copied.leases, held.leases),
-        ] {
+        for (name, found, expected) in
+            [("rows", copied.rows, held.rows), ("leases", copied.leases, held.leases)]
+        {
             if found != expected {
                 let what = format!("found {found} {name}, expected {expected}");
                 return Err(Fatal(Fault::damaged(source.path(), 0, what)));
@@ -304,9 +300,7 @@ impl PartialCopy {
             }
         }
         batch.leases_put = found.iter().map(|(lease, _)| *lease).collect();
-        let checkpoints = found
-            .iter()
-            .filter_map(|(lease, remaining)| Some((lease.id, (*remaining)?)));
+        let checkpoints = found.iter().filter_map(|(lease, remaining)| Some((lease.id, (*remaining)?)));
         Ok(checkpoints.collect())
     }
 }

@@ -58,11 +58,8 @@ impl Disk for Volume {
 /// Returns a database of [`ROWS`] rows in `directory`, with a cache that holds few of them.
 fn filled(disk: impl Disk, directory: &Path, free_bytes: u64) -> (Arc<Volume>, Arc<Tables>) {
     disk.create_directory(directory).unwrap();
-    let volume = Arc::new(Volume {
-        disk: Arc::new(disk),
-        free_bytes: free_bytes.into(),
-        total_bytes: 1.into(),
-    });
+    let volume =
+        Arc::new(Volume { disk: Arc::new(disk), free_bytes: free_bytes.into(), total_bytes: 1.into() });
     let tables = Tables::open(volume.clone(), &directory.join("db"), 64 * 1024).unwrap();
     tables.write(&rows(0..ROWS), true).unwrap();
     (volume, Arc::new(tables))
@@ -73,23 +70,15 @@ fn revision(number: u64) -> Revision {
 }
 
 fn rows(numbers: Range<u64>) -> WriteBatch {
-    let row = Arc::new(Row {
-        kv: vec![7; ROW_BYTES].into(),
-        ..Row::default()
-    });
+    let row = Arc::new(Row { kv: vec![7; ROW_BYTES].into(), ..Row::default() });
     WriteBatch {
-        rows: numbers
-            .map(|number| (revision(number), Arc::clone(&row)))
-            .collect(),
+        rows: numbers.map(|number| (revision(number), Arc::clone(&row))).collect(),
         ..WriteBatch::default()
     }
 }
 
 fn deletions(numbers: Range<u64>) -> WriteBatch {
-    WriteBatch {
-        deletes: numbers.map(revision).collect(),
-        ..WriteBatch::default()
-    }
+    WriteBatch { deletes: numbers.map(revision).collect(), ..WriteBatch::default() }
 }
 
 /// Runs a whole rewrite. Returns why it was refused or abandoned, if it was.
@@ -179,20 +168,13 @@ fn large_rows_that_were_measured_in_the_place_of_deleted_ones_count_once_in_a_re
     let (volume, tables) = filled(FaultyDisk::new(), Path::new("/d"), SCARCE_BYTES);
     let mut rewrite = Rewrite::begin(Arc::clone(&tables)).unwrap();
     let mut batch = deletions(ROWS - 4..ROWS);
-    let row = Arc::new(Row {
-        kv: vec![7; LARGE_BYTES].into(),
-        ..Row::default()
-    });
-    batch.rows = (ROWS..ROWS + 4)
-        .map(|number| (revision(number), Arc::clone(&row)))
-        .collect();
+    let row = Arc::new(Row { kv: vec![7; LARGE_BYTES].into(), ..Row::default() });
+    batch.rows = (ROWS..ROWS + 4).map(|number| (revision(number), Arc::clone(&row))).collect();
     tables.write(&batch, true).unwrap();
     while let Ok(replaced) = rewrite.step() {
         assert!(replaced.is_none());
     }
-    volume
-        .free_bytes
-        .store(TIGHT_BYTES + 5 * LARGE_BYTES as u64, Ordering::Relaxed);
+    volume.free_bytes.store(TIGHT_BYTES + 5 * LARGE_BYTES as u64, Ordering::Relaxed);
     attempt(&tables).unwrap();
 }
 
@@ -215,10 +197,7 @@ fn small_rows_that_had_a_page_each_make_room_when_they_are_deleted() {
     let mut batch = deletions(0..ROWS);
     // No two adjacent rows fit into one page.
     for (number, bytes) in (ROWS..ROWS + 2 * PAIRS).zip([400, 3700].into_iter().cycle()) {
-        let row = Row {
-            kv: vec![7; bytes].into(),
-            ..Row::default()
-        };
+        let row = Row { kv: vec![7; bytes].into(), ..Row::default() };
         batch.rows.push((revision(number), Arc::new(row)));
     }
     tables.write(&batch, true).unwrap();

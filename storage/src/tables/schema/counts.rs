@@ -74,10 +74,7 @@ impl Counts {
 
     /// Counts the row with this value as a copy would store it; see [`row::layout`].
     pub(in crate::tables) fn row_copied(&mut self, value: &[u8], compresses: bool, encrypts: bool) {
-        self.add(RowBytes::stored_as(
-            value,
-            row::layout(value, compresses, encrypts),
-        ));
+        self.add(RowBytes::stored_as(value, row::layout(value, compresses, encrypts)));
     }
 
     fn add(&mut self, bytes: RowBytes) {
@@ -120,10 +117,7 @@ impl Counts {
         // apply.
         let in_use =
             PAGE_BYTES + self.row_bytes + self.rows * ETCD_ROW_BYTES + self.leases * ETCD_LEASE_BYTES;
-        DatabaseSize {
-            allocated: in_use.max(disk_bytes),
-            in_use,
-        }
+        DatabaseSize { allocated: in_use.max(disk_bytes), in_use }
     }
 
     /// Returns the bytes that the rows take as stored, without the gaps in shared leaves.

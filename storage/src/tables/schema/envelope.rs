@@ -70,9 +70,7 @@ pub(in crate::tables) fn encode(
     let index = meta.applied.map_or(0, |at| at.index);
     let mut head = Vec::new();
     head.put_u32(FORMAT_VERSION);
-    head.put_list(&file.slots, |head, slot| {
-        head.put_optional(*slot, |head, id| head.put_u64(id.0))
-    });
+    head.put_list(&file.slots, |head, slot| head.put_optional(*slot, |head, id| head.put_u64(id.0)));
     head.push(file.active_slot);
     head.put_u64(index);
     let mut body = Vec::new();
@@ -122,20 +120,14 @@ pub(in crate::tables) fn decode(
         None => Some(body),
     };
     let decoded = body.and_then(|body| decode_body(Fields(&body), &mut file));
-    decoded
-        .map(|(meta, counts)| (meta, counts, file))
-        .ok_or_else(corrupt)
+    decoded.map(|(meta, counts)| (meta, counts, file)).ok_or_else(corrupt)
 }
 
 fn decode_head(fields: &mut Fields<'_>) -> Option<(FileEncoding, u64)> {
     let slots = fields.list(|fields| fields.optional(|fields| fields.u64().map(KeyId)))?;
     let active_slot = fields.byte()?;
     let is_valid = usize::from(active_slot) < slots.len() && slots.len() <= KEYS_MAX + 1;
-    let file = FileEncoding {
-        slots,
-        active_slot,
-        ..FileEncoding::new(None, false)
-    };
+    let file = FileEncoding { slots, active_slot, ..FileEncoding::new(None, false) };
     is_valid.then_some((file, fields.u64()?))
 }
 
@@ -144,10 +136,7 @@ fn decode_body(mut fields: Fields<'_>, file: &mut FileEncoding) -> Option<(Meta,
     file.has_skipped_rows = fields.flag()?;
     file.compressed_rows = fields.u64()?;
     file.active_dictionary = fields.byte()?;
-    file.dictionaries = fields
-        .list(|fields| Some((fields.byte()?, fields.u64()?)))?
-        .into_iter()
-        .collect();
+    file.dictionaries = fields.list(|fields| Some((fields.byte()?, fields.u64()?)))?.into_iter().collect();
     fields.end()?;
     let is_valid = !file.dictionaries.contains_key(&0)
         && (file.active_dictionary == 0 || file.dictionaries.contains_key(&file.active_dictionary));

@@ -48,11 +48,7 @@ impl<'a> Fields<'a> {
 
     /// A flag, and the field if it is set.
     pub(crate) fn optional<T>(&mut self, field: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
-        if self.flag()? {
-            field(self).map(Some)
-        } else {
-            Some(None)
-        }
+        if self.flag()? { field(self).map(Some) } else { Some(None) }
     }
 
     /// A u32 count, and so many fields.

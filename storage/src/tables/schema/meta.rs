@@ -166,10 +166,7 @@ fn put_position(body: &mut Vec<u8>, position: LogPosition) {
 }
 
 fn position(fields: &mut Fields<'_>) -> Option<LogPosition> {
-    Some(LogPosition {
-        term: fields.u64()?,
-        index: fields.u64()?,
-    })
+    Some(LogPosition { term: fields.u64()?, index: fields.u64()? })
 }
 
 fn put_member(body: &mut Vec<u8>, member: &MemberRecord) {

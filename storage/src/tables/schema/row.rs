@@ -61,10 +61,7 @@ pub struct RowSize {
 
 impl RowSize {
     pub(crate) fn of(row: &Row) -> Self {
-        Self {
-            tombstone: row.tombstone,
-            kv_bytes: row.kv.len(),
-        }
+        Self { tombstone: row.tombstone, kv_bytes: row.kv.len() }
     }
 }
 
@@ -89,21 +86,12 @@ pub(in crate::tables) struct Compressed {
 impl Head {
     /// Returns the head of `row` with a plain payload.
     pub(in crate::tables) fn of(row: &Row) -> Self {
-        Self {
-            tombstone: row.tombstone,
-            previous: row.previous,
-            compressed: None,
-            key_slot: None,
-        }
+        Self { tombstone: row.tombstone, previous: row.previous, compressed: None, key_slot: None }
     }
 
     /// Returns the row with this head and the plain payload `kv`.
     pub(in crate::tables) fn with_kv(self, kv: Bytes) -> Row {
-        Row {
-            tombstone: self.tombstone,
-            previous: self.previous,
-            kv,
-        }
+        Row { tombstone: self.tombstone, previous: self.previous, kv }
     }
 
     /// Returns the encoded fields, which the tag of an encrypted payload covers.
@@ -218,10 +206,7 @@ impl Unfinished {
     pub(in crate::tables) fn finish(mut self) -> Option<Stored<'static>> {
         self.crc.update(&self.payload[self.in_entry..]);
         let is_sound = self.is_whole() && self.crc.finalize() == self.expected_crc;
-        is_sound.then_some(Stored {
-            head: self.head,
-            payload: Cow::Owned(self.payload),
-        })
+        is_sound.then_some(Stored { head: self.head, payload: Cow::Owned(self.payload) })
     }
 }
 
@@ -279,10 +264,7 @@ pub(in crate::tables) fn decode_entry<'a>(
     let front = Front::of(value)?;
     let crc = crc(key, front.covered);
     if front.in_pieces == 0 {
-        let stored = Stored {
-            head: front.head,
-            payload: Cow::Borrowed(front.payload),
-        };
+        let stored = Stored { head: front.head, payload: Cow::Borrowed(front.payload) };
         return (crc.finalize() == front.crc).then_some(Entry::Whole(stored));
     }
     let missing = front.in_pieces as usize;
@@ -312,10 +294,7 @@ pub(in crate::tables) fn bytes_in_pieces(value: &[u8]) -> usize {
 pub(in crate::tables) fn size_of_row(value: &[u8]) -> Option<RowSize> {
     let front = Front::of(value)?;
     let stored_bytes = front.payload.len() + front.in_pieces as usize;
-    Some(RowSize {
-        tombstone: front.head.tombstone,
-        kv_bytes: front.head.plain_bytes(stored_bytes),
-    })
+    Some(RowSize { tombstone: front.head.tombstone, kv_bytes: front.head.plain_bytes(stored_bytes) })
 }
 
 /// Returns the head of the row with this value, without verifying it.
@@ -377,10 +356,7 @@ impl<'a> Front<'a> {
             },
             compressed: match flags & COMPRESSED {
                 0 => None,
-                _ => Some(Compressed {
-                    dictionary: fields.byte()?,
-                    plain_bytes: fields.u32()?,
-                }),
+                _ => Some(Compressed { dictionary: fields.byte()?, plain_bytes: fields.u32()? }),
             },
             key_slot: match flags & ENCRYPTED {
                 0 => None,
@@ -391,13 +367,7 @@ impl<'a> Front<'a> {
             0 => 0,
             _ => Some(fields.u32()?).filter(|bytes| *bytes > 0)?,
         };
-        Some(Self {
-            crc,
-            covered,
-            head,
-            in_pieces,
-            payload: fields.0,
-        })
+        Some(Self { crc, covered, head, in_pieces, payload: fields.0 })
     }
 }
 
@@ -418,11 +388,7 @@ mod tests {
         for tombstone in [false, true] {
             for previous in [None, Some(Revision::new(5, 1))] {
                 for kv in [Bytes::new(), Bytes::from_static(b"\x0a\x01k")] {
-                    let row = Row {
-                        tombstone,
-                        previous,
-                        kv,
-                    };
+                    let row = Row { tombstone, previous, kv };
                     let mut value = vec![9; 3];
                     encode(revision, &row, &mut value);
                     assert_eq!(decode(&revision.to_bytes(), &value), Some(row));
@@ -455,10 +421,7 @@ mod tests {
             let page = LEAF_HEAD_BYTES + VALUE_END_BYTES + key.len() + value.len();
             assert!(page <= PAGE_BYTES, "{length}: {page}");
             assert_eq!(pieces.len(), (length - IN_PAGE_MAX).div_ceil(PIECE_BYTES));
-            assert_eq!(
-                bytes_in_pieces(&value),
-                pieces.iter().map(|piece| piece.len()).sum()
-            );
+            assert_eq!(bytes_in_pieces(&value), pieces.iter().map(|piece| piece.len()).sum());
             assert_eq!(decode(&key, &value), None, "an image has whole rows");
             let mut read = unfinished(&key, &value);
             assert_eq!(read.pieces() as usize, pieces.len());
@@ -469,25 +432,16 @@ mod tests {
             assert!(read.is_whole());
             assert_eq!(read.finish().and_then(Stored::into_plain), Some(row));
         }
-        let row = Row {
-            kv: Bytes::from(vec![1; IN_PAGE_MAX]),
-            ..Row::default()
-        };
+        let row = Row { kv: Bytes::from(vec![1; IN_PAGE_MAX]), ..Row::default() };
         let mut value = Vec::new();
-        assert_eq!(
-            encode_entry(Revision::new(7, 3), Head::of(&row), &row.kv, &mut value).len(),
-            0
-        );
+        assert_eq!(encode_entry(Revision::new(7, 3), Head::of(&row), &row.kv, &mut value).len(), 0);
         assert_eq!(decode(&key, &value), Some(row));
     }
 
     #[test]
     fn pieces_that_are_missing_or_not_as_written_are_refused() {
         let key = Revision::new(7, 3).to_bytes();
-        let row = Row {
-            kv: (0..13_000).map(|at| (at % 251) as u8).collect(),
-            ..Row::default()
-        };
+        let row = Row { kv: (0..13_000).map(|at| (at % 251) as u8).collect(), ..Row::default() };
         let mut value = Vec::new();
         let pieces: Vec<_> = encode_entry(Revision::new(7, 3), Head::of(&row), &row.kv, &mut value).collect();
         let [one, two, three] = pieces[..] else {
@@ -517,11 +471,8 @@ mod tests {
     #[test]
     fn a_flipped_or_cut_row_is_refused() {
         let revision = Revision::new(2, 0);
-        let row = Row {
-            tombstone: false,
-            previous: Some(Revision::new(1, 0)),
-            kv: Bytes::from_static(b"value"),
-        };
+        let row =
+            Row { tombstone: false, previous: Some(Revision::new(1, 0)), kv: Bytes::from_static(b"value") };
         let mut value = Vec::new();
         encode(revision, &row, &mut value);
         for bit in 0..value.len() * 8 {

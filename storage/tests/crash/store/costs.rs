@@ -69,8 +69,6 @@ fn row_verification_notices_a_row_that_vanishes() {
         ..WriteBatch::default()
     };
     tables.write(&loss, true).unwrap();
-    let fault = (0..100)
-        .find_map(|_| member.checkpointer.step(false).err())
-        .unwrap();
+    let fault = (0..100).find_map(|_| member.checkpointer.step(false).err()).unwrap();
     assert!(fault.to_string().contains("found 9999 rows, expected 10000"));
 }

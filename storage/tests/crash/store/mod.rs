@@ -42,18 +42,11 @@ impl Member {
 
     fn start(disk: FaultyDisk) -> Self {
         remove_leftovers(&disk, Path::new(DIRECTORY)).unwrap();
-        let options = StoreOptions {
-            database: DATABASE.into(),
-            cache: CacheBudget::of(CACHE_BYTES),
-        };
+        let options = StoreOptions { database: DATABASE.into(), cache: CacheBudget::of(CACHE_BYTES) };
         let store = Store::open(Arc::new(disk.clone()), options).unwrap();
         let mut checkpointer = store.checkpointer();
         checkpointer.keep_tombstones(KeepTombstones::All);
-        Self {
-            disk,
-            store,
-            checkpointer,
-        }
+        Self { disk, store, checkpointer }
     }
 
     /// Starts a member on what a SIGKILL would leave now.
@@ -63,36 +56,18 @@ impl Member {
 
     fn run(&mut self, command: Command) {
         let index = self.store.applied().map_or(0, |at| at.index + 1);
-        let id = CommandId {
-            origin: 1,
-            session: 1,
-            seq: index + 1,
-        };
-        let batch = encode_batch(&[Proposal {
-            id,
-            low: id.seq,
-            command,
-        }]);
-        self.store
-            .apply_batch(LogPosition { term: 1, index }, &batch, &mut ())
-            .unwrap();
+        let id = CommandId { origin: 1, session: 1, seq: index + 1 };
+        let batch = encode_batch(&[Proposal { id, low: id.seq, command }]);
+        self.store.apply_batch(LogPosition { term: 1, index }, &batch, &mut ()).unwrap();
     }
 
     /// Puts the keys in transactions of 128. At feature level 1 their values are not compressed.
     fn put(&mut self, numbers: impl IntoIterator<Item = u64>, value_bytes: usize) {
         let value = Bytes::from(vec![7; value_bytes]);
-        let put = |number: &u64| {
-            TxnOp::Put(Put {
-                key: key(*number),
-                value: value.clone(),
-                ..Put::default()
-            })
-        };
+        let put =
+            |number: &u64| TxnOp::Put(Put { key: key(*number), value: value.clone(), ..Put::default() });
         for numbers in Vec::from_iter(numbers).chunks(128) {
-            self.run(Command::Txn(Txn {
-                success: numbers.iter().map(put).collect(),
-                ..Txn::default()
-            }));
+            self.run(Command::Txn(Txn { success: numbers.iter().map(put).collect(), ..Txn::default() }));
         }
     }
 
@@ -152,11 +127,7 @@ impl Member {
     }
 
     fn rows(&self) -> Vec<Revision> {
-        let rows = self
-            .store
-            .reader()
-            .tables()
-            .read_from(Revision::default(), usize::MAX);
+        let rows = self.store.reader().tables().read_from(Revision::default(), usize::MAX);
         rows.unwrap().into_iter().map(|(revision, _)| revision).collect()
     }
 }

@@ -71,10 +71,7 @@ fn a_joining_member_reads_no_row_for_its_index_and_starts_again_after_any_crash(
         assert!(member.contents() == states[1], "seed {seed}");
         if is_large {
             let one_pass = install(&mut Member::new(), &leader);
-            assert!(
-                read < one_pass / 4,
-                "seed {seed}: read {read} of {one_pass} bytes"
-            );
+            assert!(read < one_pass / 4, "seed {seed}: read {read} of {one_pass} bytes");
         }
         for moment in member.disk.take_recorded() {
             let restarted = Member::start(moment.crash(seed));
@@ -107,10 +104,8 @@ fn a_lagging_member_has_its_own_state_or_the_snapshots_after_any_crash() {
         };
         // As after a restore, some members have another history than their leader.
         let has_diverged = seed % 5 == 0;
-        let (mut member, mut leader) = (
-            after(seed + u64::from(has_diverged), 40),
-            after(seed, 41 + seed % 30),
-        );
+        let (mut member, mut leader) =
+            (after(seed + u64::from(has_diverged), 40), after(seed, 41 + seed % 30));
         for (bit, either) in [(1, &mut member), (2, &mut leader)] {
             if seed & bit != 0 {
                 either.settle();
@@ -122,15 +117,9 @@ fn a_lagging_member_has_its_own_state_or_the_snapshots_after_any_crash() {
         let read = install(&mut member, &leader);
         assert_eq!(member.contents(), states[1], "seed {seed}");
         let one_pass = install(&mut Member::new(), &leader);
-        assert!(
-            has_diverged || read == one_pass,
-            "seed {seed}: the old index was of no use"
-        );
+        assert!(has_diverged || read == one_pass, "seed {seed}: the old index was of no use");
         for moment in member.disk.take_recorded() {
-            assert!(
-                states.contains(&Member::start(moment.crash(seed)).contents()),
-                "seed {seed}"
-            );
+            assert!(states.contains(&Member::start(moment.crash(seed)).contents()), "seed {seed}");
         }
     }
 }

@@ -17,10 +17,7 @@ struct Run {
 
 impl Run {
     fn new() -> Self {
-        Self {
-            states: vec![Contents::default()],
-            durable: 0,
-        }
+        Self { states: vec![Contents::default()], durable: 0 }
     }
 
     /// The write that comes next; its outcome counts as possible from now on.
@@ -51,10 +48,7 @@ fn recover(run: &Run, disk: &FaultyDisk, random: &mut Random, depth: u32, contex
     let tables = open(disk).unwrap_or_else(|fault| panic!("{context}: {fault}"));
     let found = Contents::of(&tables).unwrap_or_else(|fault| panic!("{context}: {fault}"));
     let place = run.check(&found, context);
-    let mut after = Run {
-        states: run.states[..=place].to_vec(),
-        durable: run.durable.min(place),
-    };
+    let mut after = Run { states: run.states[..=place].to_vec(), durable: run.durable.min(place) };
     let batch = after.plan(random);
     tables.write(&batch, true).unwrap();
     tables.give_back_space().unwrap();
@@ -92,13 +86,7 @@ fn a_crash_leaves_what_one_write_left_and_nothing_older_than_the_durable_one() {
         let mut run = Run::new();
         disk.record(Recording::All);
         let tables = open(&disk).unwrap();
-        crash_somewhere(
-            &run,
-            &disk,
-            &mut random,
-            &mut images,
-            &format!("seed {seed}, creation"),
-        );
+        crash_somewhere(&run, &disk, &mut random, &mut images, &format!("seed {seed}, creation"));
         for step in 1..12 {
             let batch = run.plan(&mut random);
             let durable = random.chance(1, 3);
@@ -111,13 +99,7 @@ fn a_crash_leaves_what_one_write_left_and_nothing_older_than_the_durable_one() {
             }
         }
         drop(tables);
-        crash_somewhere(
-            &run,
-            &disk,
-            &mut random,
-            &mut images,
-            &format!("seed {seed}, end"),
-        );
+        crash_somewhere(&run, &disk, &mut random, &mut images, &format!("seed {seed}, end"));
         if images == 0 {
             return;
         }
@@ -133,9 +115,7 @@ fn run_until_failure(run: &mut Run, disk: &FaultyDisk, random: &mut Random) -> b
         let batch = run.plan(random);
         let durable = random.chance(1, 3);
         if tables.write(&batch, durable).is_err() {
-            tables
-                .write(&batch, true)
-                .expect_err("after a failure nothing is written any more");
+            tables.write(&batch, true).expect_err("after a failure nothing is written any more");
             return true;
         }
         if tables.give_back_space().is_err() {
@@ -165,21 +145,9 @@ fn after_a_failed_call_nothing_durable_is_lost() {
                 break;
             }
             // Killed, and then the power fails too.
-            recover(
-                &run,
-                &disk.restart(),
-                &mut random,
-                0,
-                &format!("{context}, killed"),
-            );
+            recover(&run, &disk.restart(), &mut random, 0, &format!("{context}, killed"));
             let seed = random.number();
-            recover(
-                &run,
-                &disk.crash(seed),
-                &mut random,
-                0,
-                &format!("{context}, crashed"),
-            );
+            recover(&run, &disk.crash(seed), &mut random, 0, &format!("{context}, crashed"));
         }
     }
 }

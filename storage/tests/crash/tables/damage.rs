@@ -49,12 +49,7 @@ impl Sample {
         } else {
             disk.restart()
         };
-        Self {
-            bytes: disk.bytes(Path::new(DATABASE)).unwrap(),
-            disk,
-            contents,
-            older,
-        }
+        Self { bytes: disk.bytes(Path::new(DATABASE)).unwrap(), disk, contents, older }
     }
 
     /// A place in the file; half of the time one that is not zero, since most of a young file is.
@@ -97,10 +92,7 @@ impl Sample {
         }
         assert!(Contents::of(&tables)? == contents, "another answer after writing");
         drop(tables);
-        assert!(
-            Contents::of(&open(disk)?)? == contents,
-            "another answer after reopening"
-        );
+        assert!(Contents::of(&open(disk)?)? == contents, "another answer after reopening");
         Ok(())
     }
 }
@@ -126,11 +118,7 @@ fn damage(what: &str, mut change: impl FnMut(&Sample, &mut Random) -> Option<(Ve
         }
     }
     println!("{what}: {opened} of {tried} made no difference");
-    assert!(
-        opened * 10 <= tried * 9,
-        "{what}: only {} of {tried} noticed",
-        tried - opened
-    );
+    assert!(opened * 10 <= tried * 9, "{what}: only {} of {tried} noticed", tried - opened);
 }
 
 #[test]
@@ -166,11 +154,7 @@ fn a_zeroed_or_swapped_sector_changes_nothing_or_is_a_fault() {
     damage("zeroed or swapped", |sample, random| {
         let at = sample.place(random) / SECTOR_BYTES * SECTOR_BYTES;
         let from = sample.place(random) / SECTOR_BYTES * SECTOR_BYTES;
-        let end = sample
-            .bytes
-            .len()
-            .min(at + SECTOR_BYTES)
-            .min(at + sample.bytes.len() - from);
+        let end = sample.bytes.len().min(at + SECTOR_BYTES).min(at + sample.bytes.len() - from);
         let mut bytes = sample.bytes.clone();
         if random.chance(1, 2) {
             bytes[at..end].fill(0);
@@ -201,11 +185,8 @@ fn an_old_sector_changes_nothing_or_is_a_fault() {
 #[test]
 fn a_cut_file_changes_nothing_or_is_a_fault() {
     damage("cut", |sample, random| {
-        let length = if random.chance(1, 10) {
-            random.place(3 * 4096)
-        } else {
-            random.place(sample.bytes.len())
-        };
+        let length =
+            if random.chance(1, 10) { random.place(3 * 4096) } else { random.place(sample.bytes.len()) };
         Some((sample.bytes[..length].to_vec(), format!("at {length}")))
     });
 }
@@ -223,10 +204,7 @@ fn a_blank_sector_or_page_before_the_blocks_changes_nothing() {
         for length in [SECTOR_BYTES, HEADER_START] {
             for at in (0..2 * HEADER_START).step_by(length) {
                 let context = format!("closed {closed}, {length} blank bytes at {at}");
-                assert!(
-                    sample.check(blank(&sample.bytes, at..at + length), &context),
-                    "{context}"
-                );
+                assert!(sample.check(blank(&sample.bytes, at..at + length), &context), "{context}");
             }
         }
         let both = blank(&sample.bytes, COPY_START..2 * HEADER_START);
@@ -250,10 +228,7 @@ fn a_stale_copy_of_the_header_gives_the_state_of_its_time_or_a_fault() {
     let mut opened = Vec::new();
     for (copy, expected) in history {
         let disk = disk.restart();
-        let mut bytes = blank(
-            &disk.bytes(path).unwrap(),
-            HEADER_START..HEADER_START + SECTOR_BYTES,
-        );
+        let mut bytes = blank(&disk.bytes(path).unwrap(), HEADER_START..HEADER_START + SECTOR_BYTES);
         bytes[COPY_START..][..SECTOR_BYTES].copy_from_slice(&copy);
         assert!(disk.damage(path, |file| file.clone_from(&bytes)));
         let result = open(&disk);

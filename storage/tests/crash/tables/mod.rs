@@ -37,21 +37,15 @@ impl Contents {
         for (revision, row) in rows.iter().step_by(7) {
             assert_eq!(tables.read(*revision)?.as_ref(), Some(row));
         }
-        Ok(Self {
-            meta: tables.meta()?,
-            leases: tables.leases()?,
-            rows,
-        })
+        Ok(Self { meta: tables.meta()?, leases: tables.leases()?, rows })
     }
 
     /// What `batch` makes of it.
     fn apply(&mut self, batch: &WriteBatch) {
-        self.rows
-            .extend(batch.rows.iter().map(|(at, row)| (*at, (**row).clone())));
+        self.rows.extend(batch.rows.iter().map(|(at, row)| (*at, (**row).clone())));
         self.rows.retain(|(at, _)| !batch.deletes.contains(at));
         self.leases.extend(&batch.leases_put);
-        self.leases
-            .retain(|lease| !batch.leases_removed.contains(&lease.id));
+        self.leases.retain(|lease| !batch.leases_removed.contains(&lease.id));
         self.leases.sort_by_key(|lease| lease.id);
         self.meta = batch.meta.clone();
     }

@@ -66,11 +66,7 @@ fn a_flipped_bit_anywhere_in_a_small_log_never_changes_data() {
         for (path, bytes) in files(&disk) {
             for byte in 0..bytes {
                 let bit = u8::try_from((byte ^ (byte >> 3)) % 8).unwrap();
-                if flip(&disk, &path, byte, bit, &model) {
-                    same += 1
-                } else {
-                    refused += 1
-                }
+                if flip(&disk, &path, byte, bit, &model) { same += 1 } else { refused += 1 }
             }
         }
         println!("{same} the same, {refused} refused");
@@ -91,10 +87,7 @@ fn a_flipped_bit_in_a_larger_log_never_changes_data() {
             let (byte, bit) = (random.below(*bytes), random.below(8) as u8);
             refused += u64::from(!flip(&disk, path, byte, bit, &model));
         }
-        assert!(
-            refused > count / 4,
-            "KELSON_CRASH_SEED={seed}: too few of the flips hit anything"
-        );
+        assert!(refused > count / 4, "KELSON_CRASH_SEED={seed}: too few of the flips hit anything");
     }
 }
 
@@ -148,10 +141,8 @@ fn lost_swapped_and_cut_sectors_of_a_sealed_log_are_refused() {
 
 /// Whether that sector is the last one written of the newest segment.
 fn is_seal(disk: &FaultyDisk, path: &Path, sector: u64) -> bool {
-    let (newest, _) = files(disk)
-        .into_iter()
-        .rfind(|(path, _)| !path.to_string_lossy().contains("spare"))
-        .unwrap();
+    let (newest, _) =
+        files(disk).into_iter().rfind(|(path, _)| !path.to_string_lossy().contains("spare")).unwrap();
     let bytes = disk.bytes(path).unwrap();
     let written = |sector: usize| bytes[sector * 512..][..512].iter().any(|byte| *byte != 0);
     let last = (0..bytes.len() / 512).rfind(|sector| written(*sector));

@@ -19,12 +19,7 @@ pub const DIRECTORY: &str = "/member/wal";
 pub const SEGMENT_BYTES: u64 = 8192;
 
 pub fn options(segment_bytes: u64) -> WalOptions {
-    WalOptions {
-        directory: Path::new(DIRECTORY).to_owned(),
-        cluster_id: 1,
-        member_id: 2,
-        segment_bytes,
-    }
+    WalOptions { directory: Path::new(DIRECTORY).to_owned(), cluster_id: 1, member_id: 2, segment_bytes }
 }
 
 pub fn open(disk: &FaultyDisk) -> Result<(Wal, Recovered), Fault> {
@@ -43,21 +38,14 @@ pub struct Promises {
 
 impl Promises {
     pub fn from(start: Model) -> Self {
-        Self {
-            start,
-            ..Self::default()
-        }
+        Self { start, ..Self::default() }
     }
 
     /// Whether `found` is the log after all changes that were durable after `calls`, and maybe some more of
     /// them in order.
     pub fn allow(&self, found: &Model, calls: u64) -> Result<(), String> {
-        let durable = self
-            .durable
-            .iter()
-            .rev()
-            .find(|(at, _)| *at <= calls)
-            .map_or(0, |(_, changes)| *changes);
+        let durable =
+            self.durable.iter().rev().find(|(at, _)| *at <= calls).map_or(0, |(_, changes)| *changes);
         let mut model = self.start.clone();
         let (certain, possible) = self.changes.split_at(durable);
         certain.iter().for_each(|change| model.apply(change));
@@ -71,11 +59,7 @@ impl Promises {
                 return Ok(());
             }
         }
-        Err(format!(
-            "found {}\nacknowledged {acknowledged}\nattempted {}",
-            found.summary(),
-            model.summary()
-        ))
+        Err(format!("found {}\nacknowledged {acknowledged}\nattempted {}", found.summary(), model.summary()))
     }
 }
 
@@ -120,11 +104,7 @@ pub struct Explorer {
 
 impl Explorer {
     pub fn new(seed: u64) -> Self {
-        Self {
-            random: Random::new(seed),
-            images: 0,
-            cuts: 0,
-        }
+        Self { random: Random::new(seed), images: 0, cuts: 0 }
     }
 
     /// Recovers what a crash has left on `disk` and checks it, then crashes during and after that recovery,
@@ -144,10 +124,7 @@ impl Explorer {
         for point in self.sample(&during, 2) {
             let image = point.crash(self.random.number());
             // The calls of the recovery promise nothing that the script before it had not.
-            let earlier = Promises {
-                durable: vec![(0, durable_at(promises, calls))],
-                ..promises.clone()
-            };
+            let earlier = Promises { durable: vec![(0, durable_at(promises, calls))], ..promises.clone() };
             self.recover(&image, &earlier, depth + 1)?;
         }
         // What has been found may have been acted upon, so it must stay.
@@ -160,11 +137,8 @@ impl Explorer {
         points.push(disk.restart());
         reads_like_a_restart(&mut wal, disk).map_err(|fault| format!("cannot read on: {fault}"))?;
         for point in self.sample(&points, 2) {
-            let image = if self.random.chance(1, 8) {
-                point.restart()
-            } else {
-                point.crash(self.random.number())
-            };
+            let image =
+                if self.random.chance(1, 8) { point.restart() } else { point.crash(self.random.number()) };
             self.recover(&image, &next, depth + 1)?;
         }
         Ok(())
@@ -195,19 +169,12 @@ impl Explorer {
         if points.is_empty() {
             return Vec::new();
         }
-        (0..count)
-            .map(|_| points[self.random.place(points.len())].clone())
-            .collect()
+        (0..count).map(|_| points[self.random.place(points.len())].clone()).collect()
     }
 }
 
 fn durable_at(promises: &Promises, calls: u64) -> usize {
-    promises
-        .durable
-        .iter()
-        .rev()
-        .find(|(at, _)| *at <= calls)
-        .map_or(0, |(_, changes)| *changes)
+    promises.durable.iter().rev().find(|(at, _)| *at <= calls).map_or(0, |(_, changes)| *changes)
 }
 
 /// The paths of the files of the log.

@@ -22,10 +22,7 @@ fn what_was_acknowledged_survives_a_crash_at_any_call() {
     for seed in crate::crash::seeds(u64::MAX) {
         let mut explorer = Explorer::new(seed);
         if let Err(failure) = explorer.script(60, 2) {
-            panic!(
-                "KELSON_CRASH_SEED={seed}: after {} images: {failure}",
-                explorer.images
-            );
+            panic!("KELSON_CRASH_SEED={seed}: after {} images: {failure}", explorer.images);
         }
         images += explorer.images;
         cuts += explorer.cuts;
@@ -34,10 +31,7 @@ fn what_was_acknowledged_survives_a_crash_at_any_call() {
         }
     }
     println!("{images} images, {cuts} torn tails");
-    assert!(
-        cuts > images / 100,
-        "too few torn tails to mean anything: {cuts} of {images}"
-    );
+    assert!(cuts > images / 100, "too few torn tails to mean anything: {cuts} of {images}");
 }
 
 #[test]
@@ -50,12 +44,9 @@ fn a_call_that_fails_stops_the_log_and_loses_nothing_acknowledged() {
                 }
             }
         }
-        for sort in [
-            DiskOperation::Sync,
-            DiskOperation::SyncDirectory,
-            DiskOperation::Rename,
-            DiskOperation::Write,
-        ] {
+        for sort in
+            [DiskOperation::Sync, DiskOperation::SyncDirectory, DiskOperation::Rename, DiskOperation::Write]
+        {
             for nth in 1..=40 {
                 if let Err(failure) = fail_at(seed, nth, Some(sort), DiskError::Broken) {
                     panic!("KELSON_CRASH_SEED={seed}: {sort:?} {nth} fails: {failure}");
@@ -166,20 +157,12 @@ fn the_checker_notices_a_disk_that_does_not_sync() {
     let disk = FaultyDisk::new();
     let (wal, _) = open(&disk).unwrap();
     drop(wal);
-    let (mut wal, _) = Wal::open(
-        Arc::new(Lying(disk.clone())),
-        options(explore::SEGMENT_BYTES),
-        false,
-    )
-    .unwrap();
+    let (mut wal, _) =
+        Wal::open(Arc::new(Lying(disk.clone())), options(explore::SEGMENT_BYTES), false).unwrap();
     let mut promises = Promises::default();
     let mut random = Random::new(1);
     let script = script(&Model::default(), 20, &mut random);
     run(&mut wal, &disk, &script, &mut promises).unwrap();
-    let noticed = (0..20).filter(|seed| {
-        Explorer::new(0)
-            .recover(&disk.crash(*seed), &promises, 3)
-            .is_err()
-    });
+    let noticed = (0..20).filter(|seed| Explorer::new(0).recover(&disk.crash(*seed), &promises, 3).is_err());
     assert!(noticed.count() > 15);
 }

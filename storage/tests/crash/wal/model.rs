@@ -47,9 +47,9 @@ impl Model {
             Change::Vote(vote) => self.vote = Some(vote.clone()),
             Change::Committed(position) => self.committed = Some(*position),
             Change::Incarnation(number) => self.incarnation = self.incarnation.max(*number),
-            Change::Truncate(kept) => self
-                .entries
-                .retain(|entry| Some(entry.position.index) <= kept.map(|kept| kept.index)),
+            Change::Truncate(kept) => {
+                self.entries.retain(|entry| Some(entry.position.index) <= kept.map(|kept| kept.index))
+            }
             Change::Purge(upto) => {
                 if Some(upto.index) > self.purged.map(|purged| purged.index) {
                     self.entries.retain(|entry| entry.position.index > upto.index);
@@ -118,9 +118,7 @@ fn changes(model: &Model, random: &mut Random) -> Vec<Change> {
         0..=9 => appends(term + random.below(8) / 7, next, random),
         10..=11 => vec![Change::Vote(payload(random.below(60), random))],
         12..=13 => model.last().map(Change::Committed).into_iter().collect(),
-        14 => vec![Change::Incarnation(
-            (model.incarnation + 1).saturating_sub(random.below(3) / 2),
-        )],
+        14 => vec![Change::Incarnation((model.incarnation + 1).saturating_sub(random.below(3) / 2))],
         15..=16 if !model.entries.is_empty() => {
             let place = random.place(model.entries.len());
             let kept = match place.checked_sub(1) {
@@ -137,10 +135,7 @@ fn changes(model: &Model, random: &mut Random) -> Vec<Change> {
             vec![Change::Purge(model.entries[place].position)]
         }
         19 if random.chance(1, 4) => {
-            vec![Change::Purge(LogPosition {
-                term,
-                index: next + random.below(5),
-            })]
+            vec![Change::Purge(LogPosition { term, index: next + random.below(5) })]
         }
         _ => appends(term, next, random),
     }
@@ -157,10 +152,7 @@ fn appends(term: u64, next: u64, random: &mut Random) -> Vec<Change> {
             _ => 0,
         };
         let payload = payload(bytes, random);
-        Change::Append(WalEntry {
-            position: LogPosition { term, index },
-            payload,
-        })
+        Change::Append(WalEntry { position: LogPosition { term, index }, payload })
     };
     (next..next + count).map(entry).collect()
 }
@@ -169,11 +161,7 @@ fn appends(term: u64, next: u64, random: &mut Random) -> Vec<Change> {
 fn payload(bytes: u64, random: &mut Random) -> Bytes {
     let zeros = random.below(4);
     let byte = |at: u64, random: &mut Random| {
-        if (at / 200) % 4 < zeros {
-            0
-        } else {
-            random.number() as u8
-        }
+        if (at / 200) % 4 < zeros { 0 } else { random.number() as u8 }
     };
     (0..bytes).map(|at| byte(at, random)).collect()
 }

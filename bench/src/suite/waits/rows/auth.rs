@@ -43,17 +43,10 @@ async fn roles(target: &mut Target) -> anyhow::Result<[Duration; 6]> {
         range_end: prefix_end(CONFIG.prefix),
     };
     let (add, _) = timed_rpc(client.role_add(AuthRoleAddRequest { name: READER.into() })).await?;
-    let request = AuthRoleGrantPermissionRequest {
-        name: READER.into(),
-        perm: Some(permission.clone()),
-    };
+    let request = AuthRoleGrantPermissionRequest { name: READER.into(), perm: Some(permission.clone()) };
     let (grant, _) = timed_rpc(client.role_grant_permission(request)).await?;
     let (get, role) = timed_rpc(client.role_get(AuthRoleGetRequest { role: READER.into() })).await?;
-    ensure!(
-        role.perm == std::slice::from_ref(&permission),
-        "the role has {:?}",
-        role.perm
-    );
+    ensure!(role.perm == std::slice::from_ref(&permission), "the role has {:?}", role.perm);
     let (list, all) = timed_rpc(client.role_list(AuthRoleListRequest {})).await?;
     ensure!(all.roles == [READER], "the roles are {:?}", all.roles);
     let request = AuthRoleRevokePermissionRequest {
@@ -68,9 +61,7 @@ async fn roles(target: &mut Target) -> anyhow::Result<[Duration; 6]> {
 
 async fn users(target: &mut Target) -> anyhow::Result<[Duration; 6]> {
     let mut client = AuthClient::new(target.channel.clone());
-    client
-        .role_add(AuthRoleAddRequest { name: READER.into() })
-        .await?;
+    client.role_add(AuthRoleAddRequest { name: READER.into() }).await?;
     let request = AuthUserAddRequest {
         name: READER.into(),
         options: Some(UserAddOptions { no_password: true }),
@@ -82,15 +73,10 @@ async fn users(target: &mut Target) -> anyhow::Result<[Duration; 6]> {
     ensure!(user.roles == [READER], "the user has {:?}", user.roles);
     let (list, all) = timed_rpc(client.user_list(AuthUserListRequest {})).await?;
     ensure!(all.users == [READER], "the users are {:?}", all.users);
-    let request = AuthUserRevokeRoleRequest {
-        name: READER.into(),
-        role: READER.into(),
-    };
+    let request = AuthUserRevokeRoleRequest { name: READER.into(), role: READER.into() };
     let (revoke, _) = timed_rpc(client.user_revoke_role(request)).await?;
     let (delete, _) = timed_rpc(client.user_delete(AuthUserDeleteRequest { name: READER.into() })).await?;
-    client
-        .role_delete(AuthRoleDeleteRequest { role: READER.into() })
-        .await?;
+    client.role_delete(AuthRoleDeleteRequest { role: READER.into() }).await?;
     Ok([add, grant, get, list, revoke, delete])
 }
 
@@ -127,34 +113,20 @@ async fn enabled(target: &mut Target) -> anyhow::Result<[Duration; 8]> {
     }
 
     let (disable, _) = timed_rpc(client.auth_disable(with_token(AuthDisableRequest {}, &token)?)).await?;
-    client
-        .user_delete(AuthUserDeleteRequest { name: ROOT.into() })
-        .await?;
-    client
-        .role_delete(AuthRoleDeleteRequest { role: ROOT.into() })
-        .await?;
+    client.user_delete(AuthUserDeleteRequest { name: ROOT.into() }).await?;
+    client.role_delete(AuthRoleDeleteRequest { role: ROOT.into() }).await?;
     Ok([add, change, enable, one_login, many_logins, status, gets, disable])
 }
 
 /// Returns the request that grants the user `name` the role of the same name.
 fn own_role(name: &str) -> AuthUserGrantRoleRequest {
-    AuthUserGrantRoleRequest {
-        user: name.into(),
-        role: name.into(),
-    }
+    AuthUserGrantRoleRequest { user: name.into(), role: name.into() }
 }
 
 /// Returns a token of the root user.
 async fn authenticate(channel: Channel) -> anyhow::Result<String> {
-    let request = AuthenticateRequest {
-        name: ROOT.into(),
-        password: PASSWORD.into(),
-    };
-    let token = AuthClient::new(channel)
-        .authenticate(request)
-        .await?
-        .into_inner()
-        .token;
+    let request = AuthenticateRequest { name: ROOT.into(), password: PASSWORD.into() };
+    let token = AuthClient::new(channel).authenticate(request).await?.into_inner().token;
     ensure!(!token.is_empty(), "the token is empty");
     Ok(token)
 }

@@ -82,10 +82,8 @@ async fn open_watchers(
 async fn catch_up_on_own_keys(endpoint: &str) -> anyhow::Result<()> {
     let own_keys = |number| number * KEYS_PER_WATCHER..(number + 1) * KEYS_PER_WATCHER;
     let mut readers = JoinSet::new();
-    for mut stream in open_watchers(endpoint, |number| {
-        watch_keys(CHURN, own_keys(number), FIRST_REVISION)
-    })
-    .await?
+    for mut stream in
+        open_watchers(endpoint, |number| watch_keys(CHURN, own_keys(number), FIRST_REVISION)).await?
     {
         readers.spawn(async move { stream.receive(KEYS_PER_WATCHER * CHURN.versions).await.map(drop) });
     }
@@ -161,10 +159,7 @@ async fn record_arrivals(watcher: &mut Watchers, arrivals: &mut HashMap<i64, Ins
     let (events, now) = (watcher.next().await?.events, Instant::now());
     for event in events {
         let revision = Event::decode(event)?.kv.unwrap_or_default().mod_revision;
-        ensure!(
-            arrivals.insert(revision, now).is_none(),
-            "revision {revision} has arrived twice"
-        );
+        ensure!(arrivals.insert(revision, now).is_none(), "revision {revision} has arrived twice");
     }
     Ok(())
 }

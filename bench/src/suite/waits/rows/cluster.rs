@@ -100,16 +100,9 @@ async fn timed_change<T>(
 
 /// Times MemberAdd, and returns the new id.
 async fn add(channel: &Channel, peer_url: String, is_learner: bool) -> anyhow::Result<(Duration, u64)> {
-    let request = MemberAddRequest {
-        peer_ur_ls: vec![peer_url],
-        is_learner,
-    };
-    let (time, added) = timed_change(async || {
-        ClusterClient::new(channel.clone())
-            .member_add(request.clone())
-            .await
-    })
-    .await?;
+    let request = MemberAddRequest { peer_ur_ls: vec![peer_url], is_learner };
+    let (time, added) =
+        timed_change(async || ClusterClient::new(channel.clone()).member_add(request.clone()).await).await?;
     Ok((time, added.member.context("no member was added")?.id))
 }
 
@@ -118,39 +111,20 @@ async fn remove(channel: &Channel, id: u64) -> anyhow::Result<Duration> {
     let request = MemberRemoveRequest { id };
     let (time, left) =
         timed_change(async || ClusterClient::new(channel.clone()).member_remove(request).await).await?;
-    ensure!(
-        left.members.len() == MEMBERS,
-        "{} members are left",
-        left.members.len()
-    );
+    ensure!(left.members.len() == MEMBERS, "{} members are left", left.members.len());
     Ok(time)
 }
 
 /// Times MemberAdd, MemberList, MemberUpdate and MemberRemove for a member that never starts.
 async fn add_and_remove(target: &Target, is_learner: bool) -> anyhow::Result<[Duration; 4]> {
     let mut client = ClusterClient::new(target.channel.clone());
-    let (added, id) = add(
-        &target.channel,
-        target.cluster.joining_member()?.peer_url(),
-        is_learner,
-    )
-    .await?;
+    let (added, id) = add(&target.channel, target.cluster.joining_member()?.peer_url(), is_learner).await?;
     let (listed, list) = timed_rpc(client.member_list(MemberListRequest { linearizable: true })).await?;
-    ensure!(
-        list.members.len() == MEMBERS + 1,
-        "{} members are listed",
-        list.members.len()
-    );
+    ensure!(list.members.len() == MEMBERS + 1, "{} members are listed", list.members.len());
     let peer_ur_ls = vec![target.cluster.joining_member()?.peer_url()];
-    let request = MemberUpdateRequest {
-        id,
-        peer_ur_ls: peer_ur_ls.clone(),
-    };
+    let request = MemberUpdateRequest { id, peer_ur_ls: peer_ur_ls.clone() };
     let (updated, list) = timed_rpc(client.member_update(request)).await?;
-    ensure!(
-        list.members.iter().any(|member| member.peer_ur_ls == peer_ur_ls),
-        "the URL is unchanged"
-    );
+    ensure!(list.members.iter().any(|member| member.peer_ur_ls == peer_ur_ls), "the URL is unchanged");
     Ok([added, listed, updated, remove(&target.channel, id).await?])
 }
 
@@ -167,16 +141,10 @@ async fn join(target: &mut Target) -> anyhow::Result<[Duration; 3]> {
         Ok(learner)
     })
     .await?;
-    let promote = async || {
-        ClusterClient::new(target.channel.clone())
-            .member_promote(MemberPromoteRequest { id })
-            .await
-    };
+    let promote =
+        async || ClusterClient::new(target.channel.clone()).member_promote(MemberPromoteRequest { id }).await;
     let (promoted, list) = timed_change(promote).await?;
-    ensure!(
-        list.members.iter().all(|member| !member.is_learner),
-        "the member is still a learner"
-    );
+    ensure!(list.members.iter().all(|member| !member.is_learner), "the member is still a learner");
     voter.wait_until_serving().await?;
     check_count(&connect(&voter.endpoints()[0]).await?, PODS.prefix, PODS.keys).await?;
     Ok([joined, promoted, remove(&target.channel, id).await?])
@@ -184,10 +152,7 @@ async fn join(target: &mut Target) -> anyhow::Result<[Duration; 3]> {
 
 async fn move_leader(target: &mut Target) -> anyhow::Result<[Duration; 2]> {
     let (leader, follower) = roles(target).await?;
-    let (old, new) = (
-        connect_to(target, leader).await?,
-        connect_to(target, follower).await?,
-    );
+    let (old, new) = (connect_to(target, leader).await?, connect_to(target, follower).await?);
     let target_id = target.cluster.member_id(follower).await?;
     let (moved, _) =
         timed_rpc(MaintenanceClient::new(old).move_leader(MoveLeaderRequest { target_id })).await?;
@@ -204,10 +169,7 @@ async fn follower_catches_up(target: &mut Target) -> anyhow::Result<[Duration; 2
     let written = fill(&target.channel, PREFIX, KEYS, 2000, 0).await?;
     let (caught_up, ()) = timed(target.cluster.restart(follower)).await?;
     let channel = connect_to(target, follower).await?;
-    ensure!(
-        rpc::revision(&channel).await? >= written,
-        "the follower is behind"
-    );
+    ensure!(rpc::revision(&channel).await? >= written, "the follower is behind");
     check_count(&channel, PREFIX, KEYS).await?;
     Ok([stopped, caught_up])
 }

@@ -42,24 +42,13 @@ pub(super) fn on_small_member() -> Vec<Scenario> {
 async fn compact(target: &Target, keys: usize, rounds: usize, physical: bool) -> anyhow::Result<Duration> {
     let mut client = kv(&target.channel);
     let mut revision = fill(&target.channel, PREFIX, keys, VALUE_BYTES, 0).await?;
-    client
-        .compact(CompactionRequest {
-            revision,
-            physical: true,
-        })
-        .await?;
+    client.compact(CompactionRequest { revision, physical: true }).await?;
     for _ in 0..rounds {
         revision = fill(&target.channel, PREFIX, keys, VALUE_BYTES, 0).await?;
     }
     let (time, _) = timed_rpc(client.compact(CompactionRequest { revision, physical })).await?;
-    let old_read = RangeRequest {
-        revision: revision - 1,
-        ..get_request(PREFIX)
-    };
-    let is_refused = client
-        .range(old_read)
-        .await
-        .is_err_and(|status| status.code() == Code::OutOfRange);
+    let old_read = RangeRequest { revision: revision - 1, ..get_request(PREFIX) };
+    let is_refused = client.range(old_read).await.is_err_and(|status| status.code() == Code::OutOfRange);
     ensure!(is_refused, "a compacted revision can be read");
     Ok(time)
 }

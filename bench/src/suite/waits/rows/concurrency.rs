@@ -34,11 +34,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 /// Times taking the lock with `lease`, and releasing it.
 async fn lock_and_unlock(channel: Channel, lease: i64) -> anyhow::Result<[Duration; 2]> {
     let mut client = LockClient::new(channel);
-    let (locked, held) = timed_rpc(client.lock(LockRequest {
-        name: LOCK.into(),
-        lease,
-    }))
-    .await?;
+    let (locked, held) = timed_rpc(client.lock(LockRequest { name: LOCK.into(), lease })).await?;
     ensure!(held.key.starts_with(LOCK.as_bytes()), "the lock has a wrong key");
     let (unlocked, _) = timed_rpc(client.unlock(UnlockRequest { key: held.key })).await?;
     Ok([locked, unlocked])
@@ -57,9 +53,7 @@ async fn contended_lock(target: &mut Target) -> anyhow::Result<Duration> {
     for _ in 0..CONTENDERS {
         leases.push(grant(&target.channel).await?);
     }
-    let contenders = leases
-        .iter()
-        .map(|&lease| lock_and_unlock(target.channel.clone(), lease));
+    let contenders = leases.iter().map(|&lease| lock_and_unlock(target.channel.clone(), lease));
     let contenders: JoinSet<_> = contenders.collect();
     let (time, _): (_, Vec<_>) = timed(async { contenders.join_all().await.into_iter().collect() }).await?;
     check_count(&target.channel, LOCK, 0).await?;
@@ -72,14 +66,8 @@ async fn contended_lock(target: &mut Target) -> anyhow::Result<Duration> {
 async fn election(target: &mut Target) -> anyhow::Result<[Duration; 5]> {
     let lease = grant(&target.channel).await?;
     let mut client = ElectionClient::new(target.channel.clone());
-    let named = || LeaderRequest {
-        name: ELECTION.into(),
-    };
-    let request = CampaignRequest {
-        name: ELECTION.into(),
-        lease,
-        value: "first".into(),
-    };
+    let named = || LeaderRequest { name: ELECTION.into() };
+    let request = CampaignRequest { name: ELECTION.into(), lease, value: "first".into() };
     let (campaign, won) = timed_rpc(client.campaign(request)).await?;
     let (leader, current) = timed_rpc(client.leader(named())).await?;
     check_proclaimed(current.kv, "first")?;
@@ -89,16 +77,10 @@ async fn election(target: &mut Target) -> anyhow::Result<[Duration; 5]> {
         Ok(changes)
     })
     .await?;
-    let request = ProclaimRequest {
-        leader: won.leader.clone(),
-        value: "second".into(),
-    };
+    let request = ProclaimRequest { leader: won.leader.clone(), value: "second".into() };
     let (proclaim, ()) = timed(async {
         client.proclaim(request).await?;
-        check_proclaimed(
-            changes.message().await?.context("Observe has ended")?.kv,
-            "second",
-        )
+        check_proclaimed(changes.message().await?.context("Observe has ended")?.kv, "second")
     })
     .await?;
     let (resign, _) = timed_rpc(client.resign(ResignRequest { leader: won.leader })).await?;
@@ -109,9 +91,6 @@ async fn election(target: &mut Target) -> anyhow::Result<[Duration; 5]> {
 
 fn check_proclaimed(kv: Bytes, expected: &str) -> anyhow::Result<()> {
     let value = KeyValue::decode(kv)?.value;
-    ensure!(
-        value == expected,
-        "the leader has {value:?} instead of {expected:?}"
-    );
+    ensure!(value == expected, "the leader has {value:?} instead of {expected:?}");
     Ok(())
 }

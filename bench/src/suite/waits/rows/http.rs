@@ -47,10 +47,7 @@ async fn request(endpoint: &str, path: &str, body: &str) -> anyhow::Result<BufRe
     stream.write_all(text.as_bytes()).await?;
     let (mut stream, mut head) = (BufReader::with_capacity(READ_BUFFER_BYTES, stream), String::new());
     while !head.ends_with("\r\n\r\n") {
-        ensure!(
-            stream.read_line(&mut head).await? > 0,
-            "{path} has closed the connection"
-        );
+        ensure!(stream.read_line(&mut head).await? > 0, "{path} has closed the connection");
     }
     ensure!(head.split(' ').nth(1) == Some("200"), "{path} returns {head:?}");
     Ok(stream)
@@ -60,10 +57,7 @@ async fn request(endpoint: &str, path: &str, body: &str) -> anyhow::Result<BufRe
 async fn fetch(target: &Target, path: &str, body: &str) -> anyhow::Result<(Duration, String)> {
     timed(async {
         let mut response = String::new();
-        request(&target.endpoint, path, body)
-            .await?
-            .read_to_string(&mut response)
-            .await?;
+        request(&target.endpoint, path, body).await?.read_to_string(&mut response).await?;
         Ok(response)
     })
     .await
@@ -86,10 +80,7 @@ async fn list(target: &Target, table: Table) -> anyhow::Result<Duration> {
     let kvs = response["kvs"].as_array().context("the response has no keys")?;
     let values = kvs.iter().map(|kv| kv["value"].as_str().map(str::to_owned));
     let loaded = target.data.values(table, table.versions).iter();
-    ensure!(
-        values.eq(loaded.map(|value| Some(BASE64.encode(value)))),
-        "the values are wrong"
-    );
+    ensure!(values.eq(loaded.map(|value| Some(BASE64.encode(value)))), "the values are wrong");
     Ok(time)
 }
 
@@ -97,13 +88,8 @@ async fn put(target: &Target, value_bytes: usize) -> anyhow::Result<Duration> {
     let request = json!({"key": BASE64.encode("/json"), "value": BASE64.encode(values::random(value_bytes))});
     let (time, body) = fetch(target, "/v3/kv/put", &request.to_string()).await?;
     let response: Value = serde_json::from_str(&body)?;
-    let revision = response["header"]["revision"]
-        .as_str()
-        .context("the response has no revision")?;
-    ensure!(
-        revision.parse::<i64>()? > target.quiet_revision,
-        "the put has revision {revision}"
-    );
+    let revision = response["header"]["revision"].as_str().context("the response has no revision")?;
+    ensure!(revision.parse::<i64>()? > target.quiet_revision, "the put has revision {revision}");
     Ok(time)
 }
 

@@ -40,32 +40,22 @@ pub(super) async fn grant(channel: &Channel) -> anyhow::Result<i64> {
 }
 
 async fn grant_for(channel: &Channel, ttl: i64) -> anyhow::Result<i64> {
-    let granted = LeaseClient::new(channel.clone())
-        .lease_grant(LeaseGrantRequest { ttl, id: 0 })
-        .await?;
+    let granted = LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
     let granted = granted.into_inner();
-    ensure!(
-        granted.ttl == ttl,
-        "a TTL of {} s instead of {ttl} s",
-        granted.ttl
-    );
+    ensure!(granted.ttl == ttl, "a TTL of {} s instead of {ttl} s", granted.ttl);
     Ok(granted.id)
 }
 
 /// Revokes the lease `id`.
 pub(super) async fn revoke(channel: &Channel, id: i64) -> anyhow::Result<()> {
-    LeaseClient::new(channel.clone())
-        .lease_revoke(LeaseRevokeRequest { id })
-        .await?;
+    LeaseClient::new(channel.clone()).lease_revoke(LeaseRevokeRequest { id }).await?;
     Ok(())
 }
 
 /// Renews the leases `ids` on one stream.
 async fn renew(channel: &Channel, ids: &[i64]) -> anyhow::Result<()> {
     let requests: Vec<_> = ids.iter().map(|&id| LeaseKeepAliveRequest { id }).collect();
-    let responses = LeaseClient::new(channel.clone())
-        .lease_keep_alive(tokio_stream::iter(requests))
-        .await?;
+    let responses = LeaseClient::new(channel.clone()).lease_keep_alive(tokio_stream::iter(requests)).await?;
     let mut responses = responses.into_inner();
     for _ in ids {
         let response = responses.message().await?.context("the stream has ended")?;
@@ -81,11 +71,7 @@ pub(super) async fn lifecycle(channel: &Channel, keys: usize) -> anyhow::Result<
     let (renewed, ()) = timed(renew(channel, &[id])).await?;
     let request = LeaseTimeToLiveRequest { id, keys: true };
     let (read, lease) = timed_rpc(LeaseClient::new(channel.clone()).lease_time_to_live(request)).await?;
-    ensure!(
-        lease.ttl > 0 && lease.keys.len() == keys,
-        "the lease has {} keys",
-        lease.keys.len()
-    );
+    ensure!(lease.ttl > 0 && lease.keys.len() == keys, "the lease has {} keys", lease.keys.len());
     let (revoked, ()) = timed(revoke(channel, id)).await?;
     check_count(channel, PREFIX, 0).await?;
     Ok([granted, renewed, read, revoked])
@@ -105,21 +91,13 @@ async fn many_leases(target: &mut Target) -> anyhow::Result<[Duration; 4]> {
     let (granted, ids) = timed(concurrently(grants)).await?;
     let (renewed, ()) = timed(renew(channel, &ids)).await?;
     let (listed, list) = timed_rpc(client.lease_leases(LeaseLeasesRequest {})).await?;
-    ensure!(
-        list.leases.len() == LEASES,
-        "{} leases are listed",
-        list.leases.len()
-    );
+    ensure!(list.leases.len() == LEASES, "{} leases are listed", list.leases.len());
     let revocations = ids.into_iter().map(|id| {
         let channel = channel.clone();
         async move { revoke(&channel, id).await }
     });
     let (revoked, _) = timed(concurrently(revocations)).await?;
-    let left = client
-        .lease_leases(LeaseLeasesRequest {})
-        .await?
-        .into_inner()
-        .leases;
+    let left = client.lease_leases(LeaseLeasesRequest {}).await?.into_inner().leases;
     ensure!(left.is_empty(), "{} leases are left", left.len());
     Ok([granted, renewed, listed, revoked])
 }
@@ -146,9 +124,6 @@ async fn expiry(target: &mut Target) -> anyhow::Result<Duration> {
     let mut watcher = Watchers::create(&target.channel, [watch_prefix(PREFIX, 0)]).await?;
     let (last, time) = (watcher.receive(KEYS).await?, start.elapsed());
     ensure!(last.r#type() == EventType::Delete, "the event is no deletion");
-    ensure!(
-        time.as_secs() >= SHORT_TTL_SECONDS.unsigned_abs(),
-        "the lease has expired after {time:?}"
-    );
+    ensure!(time.as_secs() >= SHORT_TTL_SECONDS.unsigned_abs(), "the lease has expired after {time:?}");
     Ok(time)
 }

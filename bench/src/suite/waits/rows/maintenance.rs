@@ -24,12 +24,8 @@ use crate::suite::waits::scenario::{ALL, DIRECT, IDLE, Scenario};
 use crate::suite::waits::target::{Target, connect};
 use crate::workload::calls::{check_count, put, timed, timed_rpc};
 
-const TOOL_STEPS: [&str; 4] = [
-    "snapshot save",
-    "snapshot status",
-    "snapshot restore",
-    "the first start after a restore",
-];
+const TOOL_STEPS: [&str; 4] =
+    ["snapshot save", "snapshot status", "snapshot restore", "the first start after a restore"];
 
 #[rustfmt::skip] // One line for each scenario.
 pub(super) fn scenarios() -> Vec<Scenario> {
@@ -73,39 +69,24 @@ pub(super) async fn slowest_put_during<T>(
 async fn status(target: &mut Target) -> anyhow::Result<Duration> {
     let (time, status) =
         timed_rpc(MaintenanceClient::new(target.channel.clone()).status(StatusRequest {})).await?;
-    ensure!(
-        status.leader != 0 && status.db_size > 0,
-        "the status is {status:?}"
-    );
+    ensure!(status.leader != 0 && status.db_size > 0, "the status is {status:?}");
     Ok(time)
 }
 
 async fn health(target: &mut Target) -> anyhow::Result<Duration> {
     let mut client = HealthClient::new(target.channel.clone());
     let (time, health) = timed_rpc(client.check(HealthCheckRequest::default())).await?;
-    ensure!(
-        health.status() == ServingStatus::Serving,
-        "the member is {:?}",
-        health.status()
-    );
+    ensure!(health.status() == ServingStatus::Serving, "the member is {:?}", health.status());
     Ok(time)
 }
 
 async fn alarms(target: &mut Target) -> anyhow::Result<[Duration; 3]> {
     let member_id = target.cluster.member_id(0).await?;
     let call = async |action: AlarmAction| {
-        let request = AlarmRequest {
-            action: action.into(),
-            member_id,
-            alarm: AlarmType::Nospace.into(),
-        };
+        let request = AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Nospace.into() };
         let (time, response) =
             timed_rpc(MaintenanceClient::new(target.channel.clone()).alarm(request)).await?;
-        ensure!(
-            response.alarms.len() == 1,
-            "{action:?} returns {:?}",
-            response.alarms
-        );
+        ensure!(response.alarms.len() == 1, "{action:?} returns {:?}", response.alarms);
         Ok(time)
     };
     Ok([
@@ -117,10 +98,7 @@ async fn alarms(target: &mut Target) -> anyhow::Result<[Duration; 3]> {
 
 /// Times a refusal, because the servers have no version in common to which both can be downgraded.
 async fn downgrade(target: &mut Target) -> anyhow::Result<Duration> {
-    let request = DowngradeRequest {
-        action: DowngradeAction::Validate.into(),
-        version: "99.0".into(),
-    };
+    let request = DowngradeRequest { action: DowngradeAction::Validate.into(), version: "99.0".into() };
     let mut client = MaintenanceClient::new(target.channel.clone());
     match timed(async { Ok(client.downgrade(request).await) }).await? {
         (time, Err(status)) if status.code() == Code::InvalidArgument => Ok(time),
@@ -150,10 +128,7 @@ async fn old_hash_kv(target: &mut Target) -> anyhow::Result<Duration> {
 async fn hash_kv_at(target: &Target, revision: i64) -> anyhow::Result<Duration> {
     let mut client = MaintenanceClient::new(target.channel.clone());
     let (time, response) = timed_rpc(client.hash_kv(HashKvRequest { revision })).await?;
-    ensure!(
-        response.hash != 0 && response.hash_revision == revision,
-        "HashKV returns {response:?}"
-    );
+    ensure!(response.hash != 0 && response.hash_revision == revision, "HashKV returns {response:?}");
     Ok(time)
 }
 

@@ -39,34 +39,18 @@ pub(super) fn groups() -> Vec<Group> {
         ("small-member", Small, process::on_small_member()),
         ("auth", Small, auth::scenarios()),
         ("small-member", Small, compaction::on_small_member()),
-        (
-            "short-compressible-values",
-            Only(&SHORT[0]),
-            shapes::scenarios(FACTOR_MAX),
-        ),
-        (
-            "short-random-values",
-            Only(&SHORT[1]),
-            shapes::scenarios(FACTOR_MAX),
-        ),
+        ("short-compressible-values", Only(&SHORT[0]), shapes::scenarios(FACTOR_MAX)),
+        ("short-random-values", Only(&SHORT[1]), shapes::scenarios(FACTOR_MAX)),
         (
             "long-compressible-values",
             Only(&LONG[0]),
             shapes::scenarios(shapes::DECOMPRESSING_HASH_FACTOR_MAX),
         ),
-        (
-            "long-random-values",
-            Only(&LONG[1]),
-            shapes::scenarios(FACTOR_MAX),
-        ),
+        ("long-random-values", Only(&LONG[1]), shapes::scenarios(FACTOR_MAX)),
         ("catch-up", History, catch_up::scenarios()),
         ("catch-up-delay", History, catch_up::delays()),
         ("cluster", Replicated, cluster::scenarios()),
     ];
-    let group = |(name, fixture, scenarios)| Group {
-        name,
-        fixture,
-        scenarios,
-    };
+    let group = |(name, fixture, scenarios)| Group { name, fixture, scenarios };
     groups.into_iter().map(group).collect()
 }

@@ -69,11 +69,8 @@ async fn crash(target: &mut Target) -> anyhow::Result<Duration> {
 }
 
 async fn stop_with_watcher(target: &mut Target) -> anyhow::Result<Duration> {
-    let _watcher = Watchers::create(
-        &connect(&target.endpoint).await?,
-        [watch_prefix(CONFIG.prefix, 0)],
-    )
-    .await?;
+    let _watcher =
+        Watchers::create(&connect(&target.endpoint).await?, [watch_prefix(CONFIG.prefix, 0)]).await?;
     Ok(restart(target).await?[0])
 }
 

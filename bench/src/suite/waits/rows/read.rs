@@ -59,9 +59,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 /// Times a list of the current values of `table`.
 pub(super) async fn list(target: &Target, table: Table) -> anyhow::Result<Duration> {
     let (time, response) = timed_rpc(kv(&target.channel).range(list_request(table.prefix))).await?;
-    target
-        .data
-        .check(table, table.versions, &response.kvs, table.keys)?;
+    target.data.check(table, table.versions, &response.kvs, table.keys)?;
     Ok(time)
 }
 
@@ -74,10 +72,8 @@ pub(super) async fn gets(
 ) -> anyhow::Result<Duration> {
     let mut total = Duration::ZERO;
     for number in 0..count {
-        let request = RangeRequest {
-            serializable,
-            ..get_request(table.key(number * KEY_STRIDE % table.keys))
-        };
+        let request =
+            RangeRequest { serializable, ..get_request(table.key(number * KEY_STRIDE % table.keys)) };
         let (time, response) = timed_rpc(kv(&target.channel).range(request)).await?;
         target.data.check(table, table.versions, &response.kvs, 1)?;
         total += time;
@@ -99,19 +95,14 @@ async fn concurrent_lists(target: &mut Target) -> anyhow::Result<Duration> {
     }
     let (time, responses) = timed(async { Ok(calls.join_all().await) }).await?;
     for response in responses {
-        target
-            .data
-            .check(SECRETS, 1, &response?.into_inner().kvs, SECRETS.keys)?;
+        target.data.check(SECRETS, 1, &response?.into_inner().kvs, SECRETS.keys)?;
     }
     Ok(time)
 }
 
 async fn pages(target: &mut Target) -> anyhow::Result<Duration> {
-    let mut request = RangeRequest {
-        limit: PAGE_KEYS,
-        revision: target.quiet_revision,
-        ..list_request(PODS.prefix)
-    };
+    let mut request =
+        RangeRequest { limit: PAGE_KEYS, revision: target.quiet_revision, ..list_request(PODS.prefix) };
     let (mut total, mut kvs, mut more) = (Duration::ZERO, Vec::new(), true);
     while more {
         let (time, page) = timed_rpc(kv(&target.channel).range(request.clone())).await?;
@@ -127,9 +118,7 @@ async fn pages(target: &mut Target) -> anyhow::Result<Duration> {
 
 async fn range_stream(target: &mut Target) -> anyhow::Result<Duration> {
     let (time, kvs) = timed(async {
-        let chunks = kv(&target.channel)
-            .range_stream(list_request(PODS.prefix))
-            .await?;
+        let chunks = kv(&target.channel).range_stream(list_request(PODS.prefix)).await?;
         let (mut chunks, mut kvs) = (chunks.into_inner(), Vec::new());
         while let Some(chunk) = chunks.message().await? {
             kvs.extend(chunk.range_response.unwrap_or_default().kvs);
@@ -143,10 +132,7 @@ async fn range_stream(target: &mut Target) -> anyhow::Result<Duration> {
 
 /// Times a list of `table` at the revision that completed its first version.
 async fn old_list(target: &Target, table: Table) -> anyhow::Result<Duration> {
-    let request = RangeRequest {
-        revision: target.revision_after(table, 1),
-        ..list_request(table.prefix)
-    };
+    let request = RangeRequest { revision: target.revision_after(table, 1), ..list_request(table.prefix) };
     let (time, response) = timed_rpc(kv(&target.channel).range(request)).await?;
     target.data.check(table, 1, &response.kvs, table.keys)?;
     Ok(time)
@@ -187,38 +173,26 @@ pub(super) async fn sorted_list(
 }
 
 async fn filtered(target: &mut Target) -> anyhow::Result<Duration> {
-    let request = RangeRequest {
-        min_mod_revision: target.revision_after(PODS, 1),
-        ..list_request(PODS.prefix)
-    };
+    let request =
+        RangeRequest { min_mod_revision: target.revision_after(PODS, 1), ..list_request(PODS.prefix) };
     let (time, response) = timed_rpc(kv(&target.channel).range(request)).await?;
-    target
-        .data
-        .check(PODS, 1, &response.kvs, PODS.puts_per_revision)?;
+    target.data.check(PODS, 1, &response.kvs, PODS.puts_per_revision)?;
     Ok(time)
 }
 
 async fn keys_only(target: &Target, table: Table) -> anyhow::Result<Duration> {
-    let request = RangeRequest {
-        keys_only: true,
-        ..list_request(table.prefix)
-    };
+    let request = RangeRequest { keys_only: true, ..list_request(table.prefix) };
     let (time, response) = timed_rpc(kv(&target.channel).range(request)).await?;
     ensure!(response.kvs.len() == table.keys, "{} keys", response.kvs.len());
     for (index, encoded) in response.kvs.into_iter().enumerate() {
         let kv = KeyValue::decode(encoded)?;
-        ensure!(
-            kv.key == table.key(index) && kv.value.is_empty(),
-            "key {index} is wrong"
-        );
+        ensure!(kv.key == table.key(index) && kv.value.is_empty(), "key {index} is wrong");
     }
     Ok(time)
 }
 
 async fn count_only(target: &mut Target) -> anyhow::Result<Duration> {
-    Ok(timed(check_count(&target.channel, NAMES.prefix, NAMES.keys))
-        .await?
-        .0)
+    Ok(timed(check_count(&target.channel, NAMES.prefix, NAMES.keys)).await?.0)
 }
 
 async fn txn_of_gets(target: &mut Target) -> anyhow::Result<Duration> {

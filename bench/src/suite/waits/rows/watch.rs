@@ -55,10 +55,7 @@ pub(super) async fn resume_quiet(
     let (time, event) =
         timed(async { Watchers::open(&target.channel, requests).await?.receive(1).await }).await?;
     let revision = event.kv.unwrap_or_default().mod_revision;
-    ensure!(
-        revision == target.quiet_revision,
-        "an event of revision {revision}"
-    );
+    ensure!(revision == target.quiet_revision, "an event of revision {revision}");
     Ok(time)
 }
 
@@ -74,13 +71,8 @@ pub(super) async fn replay(
         ..watch_prefix(table.prefix, target.revision_after(table, version) + 1)
     };
     let events = table.keys * (table.versions - version);
-    let (time, last) = timed(async {
-        Watchers::open(&target.channel, [request])
-            .await?
-            .receive(events)
-            .await
-    })
-    .await?;
+    let (time, last) =
+        timed(async { Watchers::open(&target.channel, [request]).await?.receive(events).await }).await?;
     ensure!(last.prev_kv.is_some() == prev_kv, "prev_kv is wrong");
     let kv = last.kv.context("an event without a key")?;
     let is_newest = kv.mod_revision == target.revision_after(table, table.versions);
@@ -94,51 +86,28 @@ async fn resume_each(target: &Target, watchers: usize) -> anyhow::Result<Duratio
     let (keys, start) = (NODES.keys / watchers, target.revision_after(NODES, 0) + 1);
     let requests = (0..watchers).map(|number| watch_keys(NODES, number * keys..(number + 1) * keys, start));
     let events = keys * NODES.versions;
-    Ok(timed(async {
-        Watchers::open(&target.channel, requests)
-            .await?
-            .receive(events)
-            .await
-    })
-    .await?
-    .0)
+    Ok(timed(async { Watchers::open(&target.channel, requests).await?.receive(events).await }).await?.0)
 }
 
 async fn resume_together(target: &mut Target) -> anyhow::Result<Duration> {
     const KEYS: usize = 500;
     let start = target.revision_after(NODES, NODES.versions - 1) + 1;
     let requests = vec![watch_keys(NODES, 0..KEYS, start); 100];
-    Ok(timed(async {
-        Watchers::open(&target.channel, requests)
-            .await?
-            .receive(KEYS)
-            .await
-    })
-    .await?
-    .0)
+    Ok(timed(async { Watchers::open(&target.channel, requests).await?.receive(KEYS).await }).await?.0)
 }
 
 /// Times the creation of a watcher on `watching`, the event of a put on `writing`, a progress request and the
 /// cancellation.
 pub(super) async fn lifecycle(watching: &Channel, writing: &Channel) -> anyhow::Result<[Duration; 4]> {
     const WATCH_ID: i64 = 7;
-    let request = WatchCreateRequest {
-        watch_id: WATCH_ID,
-        ..watch_prefix(PREFIX, 0)
-    };
+    let request = WatchCreateRequest { watch_id: WATCH_ID, ..watch_prefix(PREFIX, 0) };
     let (create, mut watcher) = timed(Watchers::create(watching, [request])).await?;
     let (event, (revision, received)) =
         timed(async { tokio::try_join!(put(writing, PREFIX, "value"), watcher.receive(1)) }).await?;
-    ensure!(
-        received.kv.unwrap_or_default().mod_revision == revision,
-        "the event is wrong"
-    );
+    ensure!(received.kv.unwrap_or_default().mod_revision == revision, "the event is wrong");
     let (progress, response) =
         timed(watcher.call(RequestUnion::ProgressRequest(WatchProgressRequest {}))).await?;
-    ensure!(
-        revision_of(response.header)? >= revision,
-        "the progress is behind the event"
-    );
+    ensure!(revision_of(response.header)? >= revision, "the progress is behind the event");
     let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: WATCH_ID });
     let (cancel, response) = timed(watcher.call(request)).await?;
     ensure!(response.canceled, "the watcher was not canceled");
@@ -155,10 +124,7 @@ pub(super) async fn successive_events(
     let puts = async {
         for _ in 0..count {
             let (revision, event) = tokio::try_join!(put(writing, PREFIX, "value"), watcher.receive(1))?;
-            ensure!(
-                event.kv.unwrap_or_default().mod_revision == revision,
-                "the event is wrong"
-            );
+            ensure!(event.kv.unwrap_or_default().mod_revision == revision, "the event is wrong");
         }
         Ok(())
     };
@@ -171,10 +137,7 @@ async fn fan_out(target: &Target, count: usize, value_bytes: usize) -> anyhow::R
     let (create, mut watchers) = timed(Watchers::create(&target.channel, requests)).await?;
     let write = put(&target.channel, PREFIX, values::random(value_bytes));
     let (deliver, (_, last)) = timed(async { tokio::try_join!(write, watchers.receive(1)) }).await?;
-    ensure!(
-        last.kv.unwrap_or_default().value.len() == value_bytes,
-        "the event is wrong"
-    );
+    ensure!(last.kv.unwrap_or_default().value.len() == value_bytes, "the event is wrong");
     Ok([create, deliver])
 }
 
@@ -198,12 +161,7 @@ async fn large_delete(target: &mut Target) -> anyhow::Result<[Duration; 2]> {
         watcher.receive(KEYS).await
     })
     .await?;
-    let resume = async {
-        Watchers::open(&target.channel, [deletes_from(filled)])
-            .await?
-            .receive(KEYS)
-            .await
-    };
+    let resume = async { Watchers::open(&target.channel, [deletes_from(filled)]).await?.receive(KEYS).await };
     let (resumed, second) = timed(resume).await?;
     ensure!(first.prev_kv.is_some() && first == second, "the events are wrong");
     Ok([synced, resumed])

@@ -58,12 +58,8 @@ pub(super) async fn puts(
 ) -> anyhow::Result<Duration> {
     let (mut total, mut newest) = (Duration::ZERO, 0);
     for index in 0..count {
-        let (time, revision) = timed(put(
-            channel,
-            numbered_key(PREFIX, index),
-            kind.generate(value_bytes),
-        ))
-        .await?;
+        let (time, revision) =
+            timed(put(channel, numbered_key(PREFIX, index), kind.generate(value_bytes))).await?;
         ensure!(revision > newest, "a put has not raised the revision");
         (total, newest) = (total + time, revision);
     }
@@ -82,11 +78,7 @@ pub(super) async fn burst(channel: &Channel, count: usize, value_bytes: usize) -
         timed(async { calls.join_all().await.into_iter().collect() }).await?;
     revisions.sort_unstable();
     revisions.dedup();
-    ensure!(
-        revisions.len() == count,
-        "{count} puts have {} revisions",
-        revisions.len()
-    );
+    ensure!(revisions.len() == count, "{count} puts have {} revisions", revisions.len());
     Ok(time)
 }
 
@@ -101,15 +93,9 @@ async fn largest_puts(target: &mut Target) -> anyhow::Result<[Duration; 2]> {
 async fn put_with_prev_kv(target: &mut Target) -> anyhow::Result<Duration> {
     let previous = Bytes::from(Compressible.generate(LARGEST_BYTES));
     put(&target.channel, PREFIX, previous.clone()).await?;
-    let request = PutRequest {
-        prev_kv: true,
-        ..put_request(PREFIX, Compressible.generate(LARGEST_BYTES))
-    };
+    let request = PutRequest { prev_kv: true, ..put_request(PREFIX, Compressible.generate(LARGEST_BYTES)) };
     let (time, response) = timed_rpc(kv(&target.channel).put(request)).await?;
-    ensure!(
-        KeyValue::decode(response.prev_kv)?.value == previous,
-        "prev_kv is wrong"
-    );
+    ensure!(KeyValue::decode(response.prev_kv)?.value == previous, "prev_kv is wrong");
     Ok(time)
 }
 
@@ -156,11 +142,8 @@ async fn bulk_load(target: &mut Target) -> anyhow::Result<Duration> {
 
 async fn delete(target: &Target, keys: usize, prev_kv: bool) -> anyhow::Result<Duration> {
     fill(&target.channel, DELETED_PREFIX, keys, 500, 0).await?;
-    let request = DeleteRangeRequest {
-        key: DELETED_PREFIX.into(),
-        range_end: prefix_end(DELETED_PREFIX),
-        prev_kv,
-    };
+    let request =
+        DeleteRangeRequest { key: DELETED_PREFIX.into(), range_end: prefix_end(DELETED_PREFIX), prev_kv };
     let (time, response) = timed_rpc(kv(&target.channel).delete_range(request)).await?;
     let (deleted, returned) = (usize::try_from(response.deleted)?, response.prev_kvs.len());
     ensure!(

@@ -46,10 +46,7 @@ impl NamedClient {
         };
         let options = (*keepalives == "on")
             .then(|| ConnectOptions::new().with_keep_alive(KEEPALIVE, KEEPALIVE_TIMEOUT));
-        Ok(Self {
-            name: name.to_string(),
-            client: Client::connect(endpoints, options).await?,
-        })
+        Ok(Self { name: name.to_string(), client: Client::connect(endpoints, options).await? })
     }
 
     async fn send_requests(self) {
@@ -112,9 +109,7 @@ impl NamedClient {
     async fn grant(&mut self) -> Result<i64> {
         let lease = self.client.lease_grant(LEASE_TTL_SECONDS, None).await?.id();
         let options = PutOptions::new().with_lease(lease);
-        self.client
-            .put(format!("leases/{}", self.name), "", Some(options))
-            .await?;
+        self.client.put(format!("leases/{}", self.name), "", Some(options)).await?;
         Ok(lease)
     }
 
@@ -125,9 +120,7 @@ impl NamedClient {
             println!("{} renewed", self.name);
             sleep(RENEWAL).await;
             keeper.keep_alive().await?;
-            timeout(RENEWAL, responses.message())
-                .await??
-                .ok_or("the stream has ended")?;
+            timeout(RENEWAL, responses.message()).await??.ok_or("the stream has ended")?;
         }
     }
 }

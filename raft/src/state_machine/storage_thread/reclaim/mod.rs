@@ -35,8 +35,7 @@ impl StorageThread {
     pub(crate) async fn finish_compaction(&self, target: u64) -> Option<()> {
         let _unpaced = Unpaced::new(&self.shared);
         self.step_now();
-        self.wait_until(|progress| progress.finished >= Some(target))
-            .await?;
+        self.wait_until(|progress| progress.finished >= Some(target)).await?;
         self.checkpoint_unless_ended().await
     }
 
@@ -48,10 +47,7 @@ impl StorageThread {
         let rewritten = self.rewrite(target);
         self.checkpoint_unless_ended().await?;
         if let Err(error) = rewritten.await? {
-            tracing::warn!(
-                error,
-                "cannot rewrite the database; returning only its free pages"
-            );
+            tracing::warn!(error, "cannot rewrite the database; returning only its free pages");
             return self.reclaim(None).await;
         }
         Some(())

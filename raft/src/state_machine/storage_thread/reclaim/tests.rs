@@ -42,17 +42,10 @@ impl Fixture {
     async fn new() -> Self {
         let disk = FaultyDisk::new();
         disk.create_directory(Path::new("/d")).unwrap();
-        let options = StoreOptions {
-            database: DATABASE.into(),
-            cache: CacheBudget::default(),
-        };
+        let options = StoreOptions { database: DATABASE.into(), cache: CacheBudget::default() };
         let store = Store::open(Arc::new(disk.clone()), options).unwrap();
-        let options = WalOptions {
-            directory: "/d/wal".into(),
-            cluster_id: 1,
-            member_id: 1,
-            segment_bytes: 1 << 20,
-        };
+        let options =
+            WalOptions { directory: "/d/wal".into(), cluster_id: 1, member_id: 1, segment_bytes: 1 << 20 };
         let (wal, recovered) = Wal::open(Arc::new(disk.clone()), options, true).unwrap();
         let executor = Executor::simulated(SimProcess::new(0, || Duration::ZERO));
         let fault = FaultSignal::default();
@@ -69,13 +62,7 @@ impl Fixture {
             &executor,
         )
         .unwrap();
-        let mut fixture = Self {
-            disk,
-            store,
-            log,
-            thread,
-            commands: 0,
-        };
+        let mut fixture = Self { disk, store, log, thread, commands: 0 };
         for _ in 0..ROWS {
             fixture.apply(Command::Put(Put {
                 key: "key".into(),
@@ -88,21 +75,10 @@ impl Fixture {
     }
 
     fn apply(&mut self, command: Command) {
-        let at = LogPosition {
-            term: 1,
-            index: self.commands,
-        };
+        let at = LogPosition { term: 1, index: self.commands };
         self.commands += 1;
-        let id = CommandId {
-            origin: 1,
-            session: 1,
-            seq: self.commands,
-        };
-        let batch = encode_batch(&[Proposal {
-            id,
-            low: id.seq,
-            command,
-        }]);
+        let id = CommandId { origin: 1, session: 1, seq: self.commands };
+        let batch = encode_batch(&[Proposal { id, low: id.seq, command }]);
         self.log.watermarks().committed(at.index);
         self.log.watermarks().applying(at.index);
         self.store.apply_batch(at, &batch, &mut ()).unwrap();
@@ -155,10 +131,7 @@ async fn a_physical_compaction_is_durable_on_return_and_no_pause_was_taken() {
 async fn a_long_read_keeps_its_rows_and_a_cancelled_call_restores_the_pacing() {
     let mut fixture = Fixture::new().await;
     let view = fixture.store.reader().pinned_view();
-    fixture.apply(Command::Put(Put {
-        key: "key".into(),
-        ..Put::default()
-    }));
+    fixture.apply(Command::Put(Put { key: "key".into(), ..Put::default() }));
     let target = fixture.compact();
     let cancelled = timeout(MINUTE / 2, fixture.thread.reclaim(target)).await;
     assert!(cancelled.is_err(), "the compaction waits for the read");
@@ -184,10 +157,7 @@ async fn a_call_returns_when_the_thread_ends_or_has_ended() {
 async fn defragmentations_wait_briefly_and_once_for_a_long_read_which_keeps_its_rows() {
     let mut fixture = Fixture::new().await;
     let _view = fixture.store.reader().pinned_view();
-    fixture.apply(Command::Put(Put {
-        key: "key".into(),
-        ..Put::default()
-    }));
+    fixture.apply(Command::Put(Put { key: "key".into(), ..Put::default() }));
     let (target, began) = (fixture.compact(), Instant::now());
     for _ in 0..3 {
         fixture.thread.defragment(target).await.unwrap();
@@ -199,21 +169,13 @@ async fn defragmentations_wait_briefly_and_once_for_a_long_read_which_keeps_its_
 #[tokio::test(start_paused = true)]
 async fn a_physical_compaction_does_not_wait_for_the_index_file_that_frees_its_tombstones() {
     let mut fixture = Fixture::new().await;
-    let put = |number: u64| {
-        Command::Put(Put {
-            key: number.to_string().into(),
-            ..Put::default()
-        })
-    };
+    let put = |number: u64| Command::Put(Put { key: number.to_string().into(), ..Put::default() });
     let keys = IndexFilePolicy::default().from_rows;
     for number in 0..keys {
         fixture.apply(put(number));
     }
     tokio::time::sleep(2 * MINUTE).await;
-    fixture.apply(Command::DeleteRange(DeleteRange {
-        key: "key".into(),
-        ..DeleteRange::default()
-    }));
+    fixture.apply(Command::DeleteRange(DeleteRange { key: "key".into(), ..DeleteRange::default() }));
     fixture.apply(put(0));
     let (target, began) = (fixture.compact().unwrap(), Instant::now());
     fixture.thread.finish_compaction(target).await.unwrap();
@@ -222,10 +184,7 @@ async fn a_physical_compaction_does_not_wait_for_the_index_file_that_frees_its_t
 
     // The index file that this compaction has caused is too recent for another one to be due.
     fixture.apply(put(keys));
-    fixture.apply(Command::DeleteRange(DeleteRange {
-        key: "1".into(),
-        ..DeleteRange::default()
-    }));
+    fixture.apply(Command::DeleteRange(DeleteRange { key: "1".into(), ..DeleteRange::default() }));
     fixture.apply(put(0));
     let target = fixture.compact().unwrap();
     fixture.thread.finish_compaction(target).await.unwrap();
@@ -262,15 +221,9 @@ async fn neither_a_wait_for_apply_nor_advancing_work_is_a_stall() {
 #[tokio::test(start_paused = true)]
 async fn a_defragmentation_waits_for_a_long_read_that_advances() {
     let mut fixture = Fixture::new().await;
-    let range = Range {
-        key: "key".into(),
-        ..Range::default()
-    };
+    let range = Range { key: "key".into(), ..Range::default() };
     let query = fixture.store.reader().pinned_view().pinned_query(&range).unwrap();
-    fixture.apply(Command::Put(Put {
-        key: "key".into(),
-        ..Put::default()
-    }));
+    fixture.apply(Command::Put(Put { key: "key".into(), ..Put::default() }));
     let target = fixture.compact();
     let reading = async move {
         for _ in 0..10 {

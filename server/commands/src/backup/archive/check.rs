@@ -28,8 +28,6 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let location = source::location(arguments)?;
     let unusable = |error| CommandError::Failed(format!("cannot use {location}: {error}"));
     let bucket = ObjectBucket::open(&location, User::Member, Vec::new()).map_err(unusable)?;
-    Runtime::new()?
-        .block_on(list_and_write(&bucket))
-        .map_err(unusable)?;
+    Runtime::new()?.block_on(list_and_write(&bucket)).map_err(unusable)?;
     Ok(writeln!(output, "{location} can be listed and written")?)
 }

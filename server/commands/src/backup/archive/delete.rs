@@ -36,10 +36,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let should_delete = arguments.is_set("apply")?;
     let is_forced = arguments.is_set("force")?;
-    if arguments
-        .text("timeline")
-        .is_none_or(|id| id.is_empty() || id.contains('/'))
-    {
+    if arguments.text("timeline").is_none_or(|id| id.is_empty() || id.contains('/')) {
         return Err(CommandError::syntax("--timeline must name a whole timeline"));
     }
     let source = Source::open(arguments, std::env::temp_dir())?;
@@ -53,19 +50,11 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let size = |files: &[File]| files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
     let last_write_ms = listing.links.last().map(|link| link.span.to.time_ms);
     let until = last_write_ms.map(|last_write_ms| format!(", written until {}", time::format(last_write_ms)));
-    let description = format!(
-        "timeline {id}: {} files, {}{}",
-        files.len(),
-        bytes(size(&files)),
-        until.unwrap_or_default()
-    );
+    let description =
+        format!("timeline {id}: {} files, {}{}", files.len(), bytes(size(&files)), until.unwrap_or_default());
     let has_recent_write = last_write_ms.is_some_and(|time_ms| now_ms().saturating_sub(time_ms) < LIVE_MS);
     // The newest timeline is protected at any age, because the local clock may be ahead of the cluster's.
-    let is_newest = source
-        .catalog
-        .timelines
-        .last()
-        .is_some_and(|last| last.id == listing.id);
+    let is_newest = source.catalog.timelines.last().is_some_and(|last| last.id == listing.id);
     let may_be_in_use = is_newest || has_recent_write;
     if may_be_in_use && !is_forced {
         return Err(CommandError::Failed(format!(
@@ -73,10 +62,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         )));
     }
     if !should_delete {
-        return Ok(writeln!(
-            output,
-            "would delete {description}; repeat with --apply"
-        )?);
+        return Ok(writeln!(output, "would delete {description}; repeat with --apply")?);
     }
     let mut bar = progress::bar("deleting", size(&files));
     let mut deleted_bytes = 0_u64;

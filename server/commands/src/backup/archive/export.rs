@@ -40,9 +40,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let write = |file: &mut SnapshotFile| {
         let bytes = merge.snapshot_bytes()?;
         let bar = progress::bar("writing", bytes);
-        write_behind(file, |output| {
-            merge.write_snapshot(&mut progress::Counted::new(output, bar))
-        })??;
+        write_behind(file, |output| merge.write_snapshot(&mut progress::Counted::new(output, bar)))??;
         Ok(bytes)
     };
     let bytes = write(&mut file).map_err(|error| file.write_failed(error))?;
@@ -56,12 +54,6 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         output,
         "exported revision {revision} of timeline {id}, as of {time}, to {path} ({keys} keys, {bytes} bytes)"
     )?;
-    let bump = source
-        .highest_revision()
-        .saturating_sub(revision)
-        .saturating_add(UNARCHIVED_REVISIONS);
-    Ok(writeln!(
-        output,
-        "restore it with --new-revision, or with --bump-revision {bump} --mark-compacted"
-    )?)
+    let bump = source.highest_revision().saturating_sub(revision).saturating_add(UNARCHIVED_REVISIONS);
+    Ok(writeln!(output, "restore it with --new-revision, or with --bump-revision {bump} --mark-compacted")?)
 }

@@ -93,9 +93,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         let chains = listing.chains();
         for chain in &chains {
             let needs_heading = source.timelines().count() > 1 || listing.is_forked;
-            source
-                .runtime
-                .block_on(history.list_chain(listing, chain, needs_heading))?;
+            source.runtime.block_on(history.list_chain(listing, chain, needs_heading))?;
         }
     }
     if let Some(warning) = history.deletions.as_ref().and_then(Deletions::warning) {
@@ -116,9 +114,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     history.print_to_stderr(&format!("changes listed: {}{coverage}", history.changes))?;
     match history.unreadable_files {
         0 => Ok(()),
-        files => Err(CommandError::Failed(format!(
-            "the list is incomplete; files that cannot be read: {files}"
-        ))),
+        files => {
+            Err(CommandError::Failed(format!("the list is incomplete; files that cannot be read: {files}")))
+        }
     }
 }
 
@@ -170,8 +168,7 @@ impl History<'_> {
         } else {
             Vec::new()
         };
-        self.read_segments(listing, &replayed_segments, &chain[first..=last])
-            .await
+        self.read_segments(listing, &replayed_segments, &chain[first..=last]).await
     }
 
     /// JSON and `--values` show previous values, and `--deletions` reads in them whether an object was marked
@@ -245,9 +242,8 @@ impl History<'_> {
                 }
             }
             if let Some(state) = &mut self.state {
-                let result = state
-                    .apply(&record)
-                    .map_err(|error| self.source.reader.merge_failed(file, error));
+                let result =
+                    state.apply(&record).map_err(|error| self.source.reader.merge_failed(file, error));
                 self.tolerate_damage(result)?;
             }
             if record.cause() == Cause::Header {
@@ -279,16 +275,11 @@ impl History<'_> {
     /// Returns the value of `key` before `record`, or `None` if the key did not exist or its value is
     /// unknown.
     fn previous_value(&self, record: &Record, key: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
-        let state = self
-            .state
-            .as_ref()
-            .filter(|state| record.index > state.base_index());
+        let state = self.state.as_ref().filter(|state| record.index > state.base_index());
         let previous = state.map(|state| state.get(key)).transpose();
         let previous = previous
             .map_err(|error| CommandError::Failed(self.source.reader.scratch_failed(&error).to_string()))?;
-        Ok(previous
-            .flatten()
-            .and_then(|previous| Some(KeyValue::decode(&previous)?.value.to_vec())))
+        Ok(previous.flatten().and_then(|previous| Some(KeyValue::decode(&previous)?.value.to_vec())))
     }
 
     fn print(
@@ -300,9 +291,8 @@ impl History<'_> {
     ) -> Result<(), CommandError> {
         let time = time::format(record.time_ms);
         let revision = record.revision;
-        let member = header
-            .member_name(record.origin)
-            .map_or_else(|| format!("{:x}", record.origin), str::to_owned);
+        let member =
+            header.member_name(record.origin).map_or_else(|| format!("{:x}", record.origin), str::to_owned);
         let kind = match kv.version {
             0 => "DELETE",
             1 => "CREATE",
@@ -321,10 +311,7 @@ impl History<'_> {
             // Escaped, so that no key or name can forge a line or control the terminal.
             let [key, user, member] =
                 [kv.key, Authors::shown(&record.user).as_bytes(), member.as_bytes()].map(escape);
-            writeln!(
-                self.output,
-                "{time}\t{revision}\t{kind}\t{key}\t{user}\t{member}\t{cause}"
-            )?;
+            writeln!(self.output, "{time}\t{revision}\t{kind}\t{key}\t{user}\t{member}\t{cause}")?;
             if self.shows_values {
                 let value = (kv.version != 0).then_some(kv.value);
                 write!(self.output, "{}", diff::render(previous.as_deref(), value))?;

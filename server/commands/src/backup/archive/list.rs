@@ -39,10 +39,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         let ranges = listing.ranges();
         let bases = listing.bases.len();
         let segments = listing.links.len();
-        let size = listing
-            .files()
-            .map(|file| file.bytes)
-            .fold(0, u64::saturating_add);
+        let size = listing.files().map(|file| file.bytes).fold(0, u64::saturating_add);
         if is_json {
             let ranges: Vec<_> = ranges.iter().map(|range| {
                 let (from, to) = times(range).unzip();
@@ -53,22 +50,13 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             writeln!(output, "{line}")?;
             continue;
         }
-        writeln!(
-            output,
-            "timeline {id}: bases: {bases}, segments: {segments}, {}",
-            bytes(size)
-        )?;
+        writeln!(output, "timeline {id}: bases: {bases}, segments: {segments}, {}", bytes(size))?;
         for range in &ranges {
-            let times = times(range).map_or("by revision only".to_owned(), |(from, to)| {
-                format!("{from} to {to}")
-            });
+            let times =
+                times(range).map_or("by revision only".to_owned(), |(from, to)| format!("{from} to {to}"));
             let fork = listing.is_forked.then(|| format!(", --timeline {}", range.id));
             let (first, last) = (range.first.revision, range.last.revision);
-            writeln!(
-                output,
-                "  {times}, revisions {first} to {last}{}",
-                fork.unwrap_or_default()
-            )?;
+            writeln!(output, "  {times}, revisions {first} to {last}{}", fork.unwrap_or_default())?;
         }
         write_findings(output, listing)?;
     }
@@ -97,10 +85,7 @@ pub(super) fn write_findings(output: &mut dyn Write, listing: &Listing) -> std::
     {
         let count = plain().count();
         let name = newest.name();
-        writeln!(
-            output,
-            "  files that are not encrypted: {count}, the last is {name}"
-        )?;
+        writeln!(output, "  files that are not encrypted: {count}, the last is {name}")?;
     }
     Ok(())
 }

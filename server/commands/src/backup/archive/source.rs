@@ -67,9 +67,7 @@ impl Source {
             say(&format!("warning: {remark}\n"));
         }
         let spinner = progress::spinner("listing");
-        let catalog = runtime
-            .block_on(Catalog::list(&*bucket, None))
-            .map_err(cannot_list)?;
+        let catalog = runtime.block_on(Catalog::list(&*bucket, None)).map_err(cannot_list)?;
         drop(spinner);
         let (count, first_names) = &catalog.unknown;
         if *count > 0 {
@@ -82,11 +80,7 @@ impl Source {
             return Err(CommandError::Failed(format!("there is no archive at {location}")));
         }
         let source = Self {
-            reader: Reader {
-                bucket,
-                identities,
-                scratch,
-            },
+            reader: Reader { bucket, identities, scratch },
             catalog,
             selector: arguments.text("timeline").unwrap_or_default().to_owned(),
             runtime,
@@ -130,16 +124,12 @@ impl Source {
     pub(super) fn restore(&self, target: Target, filter: &KeyFilter) -> Result<Restored, CommandError> {
         self.check_rivals(target)?;
         let bar = |bytes| progress::bar("merging", bytes);
-        let restoring = self
-            .reader
-            .restore(&self.catalog, &self.selector, target, filter, bar);
+        let restoring = self.reader.restore(&self.catalog, &self.selector, target, filter, bar);
         let restored = self.runtime.block_on(restoring)?;
         for warning in &restored.warnings {
             say(&format!("warning: {warning}; other files have made up for it\n"));
         }
-        let listing = self
-            .timelines()
-            .find(|listing| restored.id == name::directory(listing.id));
+        let listing = self.timelines().find(|listing| restored.id == name::directory(listing.id));
         let last_segment = listing.and_then(|listing| listing.links.last());
         if target == Target::Latest
             && let Some(last_segment) = last_segment
@@ -188,28 +178,18 @@ pub(in crate::backup) fn snapshot(
 ) -> Result<(Database, u64), CommandError> {
     let target = moment(arguments)?;
     let source = Source::open(arguments, std::env::temp_dir())?;
-    let Restored {
-        merge, id, time_ms, ..
-    } = source.restore(target, &with_prefix(Vec::new()))?;
+    let Restored { merge, id, time_ms, .. } = source.restore(target, &with_prefix(Vec::new()))?;
     let write = || {
         let mut file = InputFile::temporary(&source.reader.scratch, true)?;
         let bar = progress::bar("writing", merge.snapshot_bytes()?);
-        write_behind(&mut file, |output| {
-            merge.write_snapshot(&mut progress::Counted::new(output, bar))
-        })??;
+        write_behind(&mut file, |output| merge.write_snapshot(&mut progress::Counted::new(output, bar)))??;
         Ok(file)
     };
     let file = write().map_err(|error| source.reader.scratch_failed(&error).to_string())?;
     let name = Path::new("the exported snapshot");
     let (revision, time) = (merge.revision(), time::format(time_ms));
-    writeln!(
-        output,
-        "the data is that of revision {revision} of timeline {id}, as of {time}"
-    )?;
-    Ok((
-        Database::open(&file.into_disk(name)?, name)?,
-        source.highest_revision(),
-    ))
+    writeln!(output, "the data is that of revision {revision} of timeline {id}, as of {time}")?;
+    Ok((Database::open(&file.into_disk(name)?, name)?, source.highest_revision()))
 }
 
 /// Reads the operand.

@@ -67,12 +67,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         ));
     }
     let has_start_time = arguments.is_given("since");
-    let undo = Undo::of(
-        arguments,
-        Origin::Archive,
-        Authors::of(arguments)?,
-        has_start_time,
-    )?;
+    let undo = Undo::of(arguments, Origin::Archive, Authors::of(arguments)?, has_start_time)?;
     let mut request = Request { undo, times };
     let mut cluster = Cluster::new(Blocking::connect(&connection::access(arguments)?)?);
     let mut source = Source::open(arguments, std::env::temp_dir())?;
@@ -88,21 +83,13 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     source.catalog = (source.catalog)
         .without(|file| matches!(file.content, Content::Base(base) if base.at.revision > oldest));
     source.selector.clone_from(&id);
-    let restored = source
-        .restore(Target::Revision(newest), &rewind.filter)
-        .map_err(|error| {
-            CommandError::Failed(format!(
-                "cannot read the keys as they were before revision {}: {error}",
-                oldest + 1
-            ))
-        })?;
-    (request.undo).run(
-        &rewind,
-        &restored.merge,
-        &format!("timeline {id}"),
-        &mut cluster,
-        output,
-    )
+    let restored = source.restore(Target::Revision(newest), &rewind.filter).map_err(|error| {
+        CommandError::Failed(format!(
+            "cannot read the keys as they were before revision {}: {error}",
+            oldest + 1
+        ))
+    })?;
+    (request.undo).run(&rewind, &restored.merge, &format!("timeline {id}"), &mut cluster, output)
 }
 
 impl Request {
@@ -131,11 +118,7 @@ impl Request {
             if end.revision >= revision.min(*self.undo.revisions.end()) || end.time_ms > *self.times.end() {
                 return Ok(());
             }
-            idle_polls = if known.replace(end.revision) == Some(end.revision) {
-                idle_polls + 1
-            } else {
-                0
-            };
+            idle_polls = if known.replace(end.revision) == Some(end.revision) { idle_polls + 1 } else { 0 };
             if idle_polls == IDLE_POLLS_MAX {
                 return Err(CommandError::Failed(format!(
                     "the archive ends at revision {0} ({1}), and the cluster is at {revision}; `kelson doctor` shows whether it \
@@ -155,10 +138,7 @@ impl Request {
     fn search(&self, source: &Source, history: &mut NamespaceHistory) -> Result<(), CommandError> {
         let _spinner = progress::spinner("searching");
         let timelines: Vec<_> = source.timelines().collect();
-        let steps = timelines
-            .iter()
-            .rev()
-            .flat_map(|listing| listing.links.rchunks(SEARCHED_SEGMENTS));
+        let steps = timelines.iter().rev().flat_map(|listing| listing.links.rchunks(SEARCHED_SEGMENTS));
         for links in steps.filter(|links| self.overlaps(links[0].span.from, links[links.len() - 1].span.to)) {
             read(source, links, &mut progress::ignore, |record, kv| {
                 if self.undo.revisions.contains(&record.revision) && self.times.contains(&record.time_ms) {
@@ -177,20 +157,15 @@ impl Request {
         let mut tallies = Vec::new();
         for listing in source.timelines() {
             self.refuse_gaps(listing)?;
-            if let Some(first) = listing
-                .links
-                .iter()
-                .position(|link| self.overlaps(link.span.from, link.span.to))
+            if let Some(first) =
+                listing.links.iter().position(|link| self.overlaps(link.span.from, link.span.to))
             {
                 tallies.push((listing, self.tally_from(source, listing, first)?));
             }
         }
         let matching = tallies.iter().filter_map(|(listing, tally)| {
             let (first, last) = tally.revisions()?.into_inner();
-            Some(format!(
-                "{} at revisions {first} to {last}",
-                name::directory(listing.id)
-            ))
+            Some(format!("{} at revisions {first} to {last}", name::directory(listing.id)))
         });
         if let choices @ [_, _, ..] = &matching.collect::<Vec<_>>()[..] {
             return Err(CommandError::Failed(format!(
@@ -237,22 +212,12 @@ impl Request {
             )));
         }
         let links = &listing.links[first..];
-        let mut bar = progress::bar(
-            "reading",
-            links
-                .iter()
-                .map(|link| link.file().bytes)
-                .fold(0, u64::saturating_add),
-        );
+        let mut bar =
+            progress::bar("reading", links.iter().map(|link| link.file().bytes).fold(0, u64::saturating_add));
         let mut tally = Tally::default();
         read(source, links, &mut bar, |record, kv| {
-            let change = Change {
-                revision: record.revision,
-                kv,
-                author: Some(&record.user),
-            };
-            self.undo
-                .observe(&mut tally, &change, self.times.contains(&record.time_ms));
+            let change = Change { revision: record.revision, kv, author: Some(&record.user) };
+            self.undo.observe(&mut tally, &change, self.times.contains(&record.time_ms));
         })?;
         Ok(tally)
     }

@@ -74,10 +74,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         let id = name::directory(listing.id);
         let gap_count = list::gaps(listing).count();
         // A file that `--identity` cannot decrypt may be intact, so it does not count as damaged.
-        let undecryptable_files: Vec<_> = check
-            .damaged_files
-            .extract_if(.., |(_, why)| why.ends_with(NO_MATCHING_KEY))
-            .collect();
+        let undecryptable_files: Vec<_> =
+            check.damaged_files.extract_if(.., |(_, why)| why.ends_with(NO_MATCHING_KEY)).collect();
         writeln!(
             output,
             "timeline {id}: segments: {}, bases: {}, of which {} follow from their predecessors; damaged files: {}, gaps: {}",
@@ -89,11 +87,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         )?;
         write_damage(output, &source.catalog, listing, &check.damaged_files)?;
         if let Some((_, why)) = undecryptable_files.first() {
-            writeln!(
-                output,
-                "  files that need another key: {}; {why}",
-                undecryptable_files.len()
-            )?;
+            writeln!(output, "  files that need another key: {}; {why}", undecryptable_files.len())?;
         }
         list::write_findings(output, listing)?;
         let is_readable = check.damaged_files.is_empty() && undecryptable_files.is_empty();
@@ -103,10 +97,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
                 known.contains(&before.time_ms) && known.contains(&after.time_ms)
             };
             if !allows_gaps && !known_gaps.iter().any(is_known) {
-                let times = [
-                    before.time_ms.min(after.time_ms),
-                    before.time_ms.max(after.time_ms),
-                ];
+                let times = [before.time_ms.min(after.time_ms), before.time_ms.max(after.time_ms)];
                 let [from, to] = times.map(time::format);
                 writeln!(
                     output,
@@ -117,9 +108,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         }
     }
     output.flush()?;
-    is_sound
-        .then_some(())
-        .ok_or_else(|| CommandError::Failed("some times cannot be restored".to_owned()))
+    is_sound.then_some(()).ok_or_else(|| CommandError::Failed("some times cannot be restored".to_owned()))
 }
 
 /// Parses a value of `--allow-gap` into Unix milliseconds.
@@ -143,10 +132,7 @@ fn write_damage(
     let intact_catalog =
         catalog.without(|file| damaged_files.iter().any(|(damaged_file, _)| damaged_file == file));
     // The explanation describes what remains of the timeline, so it needs at least one remaining file.
-    let has_intact_files = intact_catalog
-        .timelines
-        .iter()
-        .any(|other| other.id == listing.id);
+    let has_intact_files = intact_catalog.timelines.iter().any(|other| other.id == listing.id);
     for (file, error) in damaged_files {
         let end_of_file = match file.content {
             Content::Base(base) => Target::Time(base.at.time_ms),
@@ -164,10 +150,7 @@ fn write_damage(
 impl Check<'_> {
     /// Verifies every file of `listing`, and records the results in `self`.
     async fn verify_timeline(&mut self, listing: &Listing) -> Result<(), ReadError> {
-        let total_bytes = listing
-            .files()
-            .map(|file| file.bytes)
-            .fold(0, u64::saturating_add);
+        let total_bytes = listing.files().map(|file| file.bytes).fold(0, u64::saturating_add);
         let mut bar = progress::bar("verifying", total_bytes);
         let mut fetched_bytes = 0_u64;
         // A chain is a sequence of segments without a gap or a fork. It holds indexes into `listing.links`.
@@ -179,13 +162,8 @@ impl Check<'_> {
                 let bases: Vec<_> = listing.bases_in(chain[position]).collect();
                 let records = self.tolerate_damage(records)?;
                 self.verify_segment(file, records, &bases).await?;
-                let base_bytes = bases
-                    .iter()
-                    .map(|(_, base)| base.bytes)
-                    .fold(0, u64::saturating_add);
-                fetched_bytes = fetched_bytes
-                    .saturating_add(file.bytes)
-                    .saturating_add(base_bytes);
+                let base_bytes = bases.iter().map(|(_, base)| base.bytes).fold(0, u64::saturating_add);
+                fetched_bytes = fetched_bytes.saturating_add(file.bytes).saturating_add(base_bytes);
                 bar(fetched_bytes);
             }
         }
@@ -225,9 +203,7 @@ impl Check<'_> {
                 self.verify_base(base).await?;
             }
             if let Some(state) = &mut self.state {
-                let result = state
-                    .apply(&record)
-                    .map_err(|error| self.reader.merge_failed(file, error));
+                let result = state.apply(&record).map_err(|error| self.reader.merge_failed(file, error));
                 self.tolerate_damage(result)?;
             }
         }
@@ -245,11 +221,7 @@ impl Check<'_> {
     async fn verify_base(&mut self, file: &File) -> Result<(), ReadError> {
         let digest = |state: &Merge| state.digest().map_err(|error| self.reader.scratch_failed(&error));
         let replayed_state = self.state.take();
-        let base_state = match self
-            .reader
-            .base(file, &self.all_keys, &mut progress::ignore)
-            .await
-        {
+        let base_state = match self.reader.base(file, &self.all_keys, &mut progress::ignore).await {
             Ok(base_state) => base_state,
             Err(error) => {
                 self.tolerate_damage::<()>(Err(error))?;
@@ -263,10 +235,8 @@ impl Check<'_> {
                 self.confirmed_bases += 1
             }
             Some(_) => {
-                let why = format!(
-                    "{} differs from the base before it with the changes in between",
-                    file.name()
-                );
+                let why =
+                    format!("{} differs from the base before it with the changes in between", file.name());
                 self.damaged_files.push((*file, why));
             }
             None => {}

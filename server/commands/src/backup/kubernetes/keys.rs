@@ -154,8 +154,7 @@ impl Root {
 
     /// Whether `key` is that of an object of `resource`, such as [`SECRETS`].
     pub(crate) fn belongs_to(&self, key: &[u8], resource: &[u8]) -> bool {
-        key.strip_prefix(&self.0[..])
-            .is_some_and(|rest| rest.starts_with(resource))
+        key.strip_prefix(&self.0[..]).is_some_and(|rest| rest.starts_with(resource))
     }
 
     /// Returns the parts of `key` after the root. A key outside the root has no parts.

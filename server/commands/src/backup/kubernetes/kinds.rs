@@ -60,9 +60,8 @@ impl Resource {
     /// Returns the resource of the object that `reference` names, if its kind is a known built-in one.
     pub(crate) fn built_in(root: &Root, reference: &Reference) -> Option<Self> {
         let wanted = (reference.group(), reference.kind.as_str());
-        let &(_, kind, part, has_namespaces) = BUILT_IN
-            .iter()
-            .find(|(group, kind, ..)| (*group, *kind) == wanted)?;
+        let &(_, kind, part, has_namespaces) =
+            BUILT_IN.iter().find(|(group, kind, ..)| (*group, *kind) == wanted)?;
         Some(Self {
             kind: kind.to_owned(),
             prefix: [root.prefix(), part.as_bytes(), b"/"].concat(),

@@ -92,10 +92,8 @@ impl Dependency {
     /// Returns all that the object at `key` depends on. `metadata` is that of `value`.
     pub(crate) fn all_of(root: &Root, key: &[u8], value: &[u8], metadata: &Metadata) -> Vec<Self> {
         let namespace = String::from_utf8_lossy(root.namespace_of(key).unwrap_or_default());
-        let in_namespace = |owner: &Reference| Reference {
-            namespace: namespace.to_string(),
-            ..owner.clone()
-        };
+        let in_namespace =
+            |owner: &Reference| Reference { namespace: namespace.to_string(), ..owner.clone() };
         let owners = (!metadata.owner_references.is_empty()).then(|| Self {
             bond: Bond::Owners,
             targets: metadata.owner_references.iter().map(in_namespace).collect(),
@@ -139,9 +137,7 @@ impl Dependency {
         // Without a uid, the volume is only reserved for a claim.
         let claim = spec.claim_ref.filter(|claim| !claim.uid.is_empty())?;
         Some(Self {
-            bond: Bond::Claim {
-                is_retained: spec.persistent_volume_reclaim_policy == "Retain",
-            },
+            bond: Bond::Claim { is_retained: spec.persistent_volume_reclaim_policy == "Retain" },
             targets: vec![Reference {
                 api_version: "v1".to_owned(),
                 kind: "PersistentVolumeClaim".to_owned(),
@@ -215,8 +211,6 @@ impl RunningPod {
         let pod = decode::<Pod>(value)?;
         let spec = pod.spec?;
         let has_finished = ["Succeeded", "Failed"].contains(&&*pod.status.unwrap_or_default().phase);
-        (!spec.node_name.is_empty() && !has_finished).then_some(Self {
-            account: spec.service_account_name,
-        })
+        (!spec.node_name.is_empty() && !has_finished).then_some(Self { account: spec.service_account_name })
     }
 }

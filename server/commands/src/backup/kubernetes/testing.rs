@@ -26,10 +26,7 @@ pub fn check_value(bytes: &[u8]) {
     }
     if let Ok(parsed) = serde_json::from_slice::<Value>(bytes) {
         if let Form::Plain(version) = Form::of(bytes) {
-            assert_eq!(
-                parsed["apiVersion"].as_str().map(str::as_bytes),
-                Some(&version[..])
-            );
+            assert_eq!(parsed["apiVersion"].as_str().map(str::as_bytes), Some(&version[..]));
         }
         if let phase @ (Phase::Active | Phase::Terminating) = Phase::of(bytes)
             && parsed["metadata"].is_object()
@@ -39,10 +36,7 @@ pub fn check_value(bytes: &[u8]) {
         }
     }
     for (is_marked, phase) in [(false, Phase::Active), (true, Phase::Terminating)] {
-        for value in [
-            protobuf("apps/v1", is_marked, bytes),
-            json("apps/v1", is_marked, bytes),
-        ] {
+        for value in [protobuf("apps/v1", is_marked, bytes), json("apps/v1", is_marked, bytes)] {
             assert_eq!(Form::of(&value), Form::Plain(b"apps/v1".to_vec()));
             assert_eq!((Phase::of(&value), Phase::of_namespace(&value)), (phase, phase));
         }
@@ -60,14 +54,7 @@ pub(super) fn protobuf(version: &str, is_marked: bool, content: &[u8]) -> Vec<u8
     metadata.extend(field(12, &[field(1, content), field(2, content)].concat()));
     let object = [field(1, &metadata), field(2, content), field(9, content)].concat();
     let type_meta = [field(1, version.as_bytes()), field(2, b"Kind")].concat();
-    [
-        b"k8s\0".to_vec(),
-        field(1, &type_meta),
-        field(2, &object),
-        field(3, b""),
-        field(4, b""),
-    ]
-    .concat()
+    [b"k8s\0".to_vec(), field(1, &type_meta), field(2, &object), field(3, b""), field(4, b"")].concat()
 }
 
 /// Returns an object in JSON that has `content` in an annotation, and in a template with metadata of its own.

@@ -19,35 +19,19 @@ fn a_key_names_its_resource_its_namespace_and_its_definition() {
     for (key, resource, containers) in [
         ("pods/shop/a", "pods/", &[SHOP][..]),
         ("services/specs/shop/a", "services/specs/", &[SHOP]),
-        (
-            "example.com/widgets/shop/a",
-            "example.com/widgets/",
-            &[SHOP, WIDGETS],
-        ),
+        ("example.com/widgets/shop/a", "example.com/widgets/", &[SHOP, WIDGETS]),
         ("example.com/widgets/shop", "example.com/widgets/", &[WIDGETS]),
         ("minions/shop", "minions/", &[]),
-        (
-            "apiregistration.k8s.io/apiservices/v1.",
-            "apiregistration.k8s.io/apiservices/",
-            &[],
-        ),
+        ("apiregistration.k8s.io/apiservices/v1.", "apiregistration.k8s.io/apiservices/", &[]),
         (WIDGETS, "apiextensions.k8s.io/customresourcedefinitions/", &[]),
         (SHOP, "namespaces/", &[]),
         ("a/b/shop/c/d", "a/", &[]),
         ("health", "", &[]),
     ] {
         let found: Vec<_> = root.containers_of(&rooted(key)).collect();
-        assert_eq!(
-            found,
-            containers.iter().copied().map(rooted).collect::<Vec<_>>(),
-            "{key}"
-        );
+        assert_eq!(found, containers.iter().copied().map(rooted).collect::<Vec<_>>(), "{key}");
         assert_eq!(root.resource_of(&rooted(key)), rooted(resource), "{key}");
-        assert_eq!(
-            root.is_container(&rooted(key)),
-            [SHOP, WIDGETS].contains(&key),
-            "{key}"
-        );
+        assert_eq!(root.is_container(&rooted(key)), [SHOP, WIDGETS].contains(&key), "{key}");
     }
     assert_eq!(root.containers_of(b"/other/pods/shop/a").count(), 0);
 }
@@ -57,14 +41,8 @@ fn both_prefixes_of_openshift_have_objects_of_its_namespaces() {
     for prefix in ["/kubernetes.io", "/openshift.io"] {
         let root = Root::new(prefix.into());
         assert_eq!(root.namespace_key(b"shop"), b"/kubernetes.io/namespaces/shop");
-        assert_eq!(
-            root.namespace_of(b"/openshift.io/routes/shop/web"),
-            Some(&b"shop"[..])
-        );
-        assert_eq!(
-            root.resource_of(b"/openshift.io/routes/shop/web"),
-            b"/openshift.io/routes/"
-        );
+        assert_eq!(root.namespace_of(b"/openshift.io/routes/shop/web"), Some(&b"shop"[..]));
+        assert_eq!(root.resource_of(b"/openshift.io/routes/shop/web"), b"/openshift.io/routes/");
         assert_eq!(root.namespace_of(b"/openshift.io/oauth/clients/console"), None);
     }
     assert!(!Root::new(b"/registry".to_vec()).contains(b"/openshift.io/routes/shop/web"));
@@ -74,49 +52,21 @@ fn both_prefixes_of_openshift_have_objects_of_its_namespaces() {
 fn each_kind_of_value_has_its_form_and_phase() {
     let plain = |version: &str| Form::Plain(version.into());
     for (value, form, phase) in [
-        (
-            &b"k8s:enc:aescbc:v1:key1:a:b"[..],
-            Form::Encrypted(b"aescbc:v1:key1"),
-            Phase::Unreadable,
-        ),
-        (
-            b"k8s:enc:kms:v2:vault:\x0a",
-            Form::Encrypted(b"kms:v2:vault"),
-            Phase::Unreadable,
-        ),
+        (&b"k8s:enc:aescbc:v1:key1:a:b"[..], Form::Encrypted(b"aescbc:v1:key1"), Phase::Unreadable),
+        (b"k8s:enc:kms:v2:vault:\x0a", Form::Encrypted(b"kms:v2:vault"), Phase::Unreadable),
         (b"k8s:enc:aescbc", Form::Unreadable, Phase::Unreadable),
         (b"\xd9\xd9\xf7\xa0", Form::Unreadable, Phase::Unreadable),
         (b"k8s\0\x0a\x7f", Form::Unreadable, Phase::Unknown),
-        (
-            b"k8s\0\x0a\x04\x0a\x02v1\x12\x01\xff",
-            plain("v1"),
-            Phase::Unknown,
-        ),
-        (
-            br#"{"apiVersion":"a/v1","metadata":{"#,
-            Form::Unreadable,
-            Phase::Unknown,
-        ),
-        (
-            br#" {"metadata":{},"apiVersion":"a\/v1"}"#,
-            plain("a/v1"),
-            Phase::Active,
-        ),
+        (b"k8s\0\x0a\x04\x0a\x02v1\x12\x01\xff", plain("v1"), Phase::Unknown),
+        (br#"{"apiVersion":"a/v1","metadata":{"#, Form::Unreadable, Phase::Unknown),
+        (br#" {"metadata":{},"apiVersion":"a\/v1"}"#, plain("a/v1"), Phase::Active),
         (br#"{"kind":"of another program"}"#, Form::Other, Phase::Unknown),
         (br#"[{"deletionTimestamp":1}]"#, Form::Other, Phase::Unknown),
         (b"", Form::Other, Phase::Unknown),
     ] {
-        assert_eq!(
-            (Form::of(value), Phase::of(value)),
-            (form, phase),
-            "{}",
-            value.escape_ascii()
-        );
+        assert_eq!((Form::of(value), Phase::of(value)), (form, phase), "{}", value.escape_ascii());
     }
-    assert_eq!(
-        encryption_key(b"k8s:enc:aescbc:v1:key1:a:b"),
-        Some(&b"k8s:enc:aescbc:v1:key1:"[..])
-    );
+    assert_eq!(encryption_key(b"k8s:enc:aescbc:v1:key1:a:b"), Some(&b"k8s:enc:aescbc:v1:key1:"[..]));
 }
 
 #[test]
@@ -168,12 +118,7 @@ fn only_the_first_mark_and_the_deletion_are_listed() {
         ("a", 1, &marked, true),
         ("c", 1, b"k8s:enc:aescbc:v1:key1:", false),
     ] {
-        let kv = KeyValue {
-            key: key.as_bytes(),
-            version,
-            value,
-            ..KeyValue::default()
-        };
+        let kv = KeyValue { key: key.as_bytes(), version, value, ..KeyValue::default() };
         assert_eq!(deletions.observe(&kv), is_listed, "{key} {version}");
     }
     assert_eq!(deletions.warning(), None);

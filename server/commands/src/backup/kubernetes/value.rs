@@ -74,10 +74,7 @@ pub(crate) enum Phase {
 impl Phase {
     pub(crate) fn of(value: &[u8]) -> Self {
         let value = &*inflated(value);
-        if [ENCRYPTED, CBOR, COMPRESSED]
-            .iter()
-            .any(|beginning| value.starts_with(beginning))
-        {
+        if [ENCRYPTED, CBOR, COMPRESSED].iter().any(|beginning| value.starts_with(beginning)) {
             return Self::Unreadable;
         }
         let is_marked = match value.strip_prefix(PROTOBUF) {
@@ -109,20 +106,14 @@ impl Phase {
 
 /// Whether only kube-apiserver would write `value`.
 pub(crate) fn is_object(value: &[u8]) -> bool {
-    [PROTOBUF, ENCRYPTED, COMPRESSED]
-        .iter()
-        .any(|beginning| value.starts_with(beginning))
+    [PROTOBUF, ENCRYPTED, COMPRESSED].iter().any(|beginning| value.starts_with(beginning))
 }
 
 /// Returns the beginning of `value` that names the key with which kube-apiserver has encrypted it.
 pub(crate) fn encryption_key(value: &[u8]) -> Option<&[u8]> {
     let rest = value.strip_prefix(ENCRYPTED)?;
-    let (end, _) = rest
-        .iter()
-        .enumerate()
-        .take(KEY_NAME_BYTES_MAX)
-        .filter(|(_, byte)| **byte == b':')
-        .nth(2)?;
+    let (end, _) =
+        rest.iter().enumerate().take(KEY_NAME_BYTES_MAX).filter(|(_, byte)| **byte == b':').nth(2)?;
     Some(&value[..=ENCRYPTED.len() + end])
 }
 
@@ -144,12 +135,7 @@ pub(crate) fn defined_versions(value: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
         name: String,
     }
     let versions = json_object::<Definition>(value)?.spec.versions;
-    Some(
-        versions
-            .into_iter()
-            .map(|version| version.name.into_bytes())
-            .collect(),
-    )
+    Some(versions.into_iter().map(|version| version.name.into_bytes()).collect())
 }
 
 /// Returns `status.storedVersions` of a CRD: every version in which one of its objects may be stored. The
@@ -165,9 +151,7 @@ pub(crate) fn stored_versions(value: &[u8]) -> BTreeSet<Vec<u8>> {
         stored_versions: Vec<String>,
     }
     let definition = json_object::<Definition>(value);
-    let versions = definition
-        .into_iter()
-        .flat_map(|definition| definition.status.stored_versions);
+    let versions = definition.into_iter().flat_map(|definition| definition.status.stored_versions);
     versions.map(String::into_bytes).collect()
 }
 
@@ -225,12 +209,7 @@ fn json_is_marked(value: &[u8]) -> Option<bool> {
         #[serde(rename = "deletionTimestamp")]
         deletion_timestamp: Option<IgnoredAny>,
     }
-    Some(
-        json_object::<Object>(value)?
-            .metadata
-            .deletion_timestamp
-            .is_some(),
-    )
+    Some(json_object::<Object>(value)?.metadata.deletion_timestamp.is_some())
 }
 
 /// Returns when the object in `value` was marked for deletion, in Unix seconds by kube-apiserver's clock. It

@@ -82,10 +82,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(client: Blocking) -> Self {
-        Self {
-            client,
-            keys_max: KEYS_MAX,
-        }
+        Self { client, keys_max: KEYS_MAX }
     }
 
     /// Returns how many of the next items, whose sizes are `bytes`, go into one transaction.
@@ -116,22 +113,15 @@ impl Cluster {
     /// Returns one item for each of `keys`: its record, or `None` if the key does not exist.
     pub(super) fn get(&mut self, keys: Vec<Bytes>) -> Result<Batch<Vec<Option<Record>>>, CallError> {
         let count = keys.len();
-        let ranges = keys.into_iter().map(|key| {
-            Request::RequestRange(pb::RangeRequest {
-                key,
-                ..Default::default()
-            })
-        });
+        let ranges =
+            keys.into_iter().map(|key| Request::RequestRange(pb::RangeRequest { key, ..Default::default() }));
         let Batch::Done(txn) = self.txn(Vec::new(), ranges.collect())? else {
             return Ok(Batch::TooLarge);
         };
         if txn.responses.len() != count {
             return Err(self.malformed_response());
         }
-        let records = txn
-            .responses
-            .into_iter()
-            .map(|operation| self.record_in(operation));
+        let records = txn.responses.into_iter().map(|operation| self.record_in(operation));
         Ok(Batch::Done(records.collect::<Result<_, _>>()?))
     }
 
@@ -172,20 +162,13 @@ impl Cluster {
     }
 
     fn malformed_response(&self) -> CallError {
-        CallError::Failed(format!(
-            "{}: the response does not fit the request",
-            self.client.url
-        ))
+        CallError::Failed(format!("{}: the response does not fit the request", self.client.url))
     }
 
     /// Makes all `writes` in one transaction. Its `succeeded` is false if one of the keys has changed.
     pub(super) fn write(&mut self, writes: Vec<GuardedWrite>) -> Result<Batch<pb::TxnResponse>, CallError> {
         let guarded = writes.into_iter().map(|write| {
-            let GuardedWrite {
-                key,
-                value,
-                mod_revision,
-            } = write;
+            let GuardedWrite { key, value, mod_revision } = write;
             let compare = pb::Compare {
                 result: CompareResult::Equal.into(),
                 target: CompareTarget::Mod.into(),
@@ -194,15 +177,8 @@ impl Cluster {
                 ..Default::default()
             };
             let request = match value {
-                Some(value) => Request::RequestPut(pb::PutRequest {
-                    key,
-                    value,
-                    ..Default::default()
-                }),
-                None => Request::RequestDeleteRange(pb::DeleteRangeRequest {
-                    key,
-                    ..Default::default()
-                }),
+                Some(value) => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
+                None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
             };
             (compare, request)
         });
@@ -251,9 +227,8 @@ impl Cluster {
         mut wanted: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<bool, CallError> {
         // A prefix is empty or ends with a slash.
-        let range_end = prefix
-            .split_last()
-            .map_or(vec![0], |(last, rest)| [rest, &[last.saturating_add(1)]].concat());
+        let range_end =
+            prefix.split_last().map_or(vec![0], |(last, rest)| [rest, &[last.saturating_add(1)]].concat());
         let mut key = [prefix, b"\0"].concat();
         loop {
             let page = pb::RangeRequest {
@@ -287,27 +262,17 @@ impl Cluster {
         compare: Vec<pb::Compare>,
         requests: Vec<Request>,
     ) -> Result<Batch<pb::TxnResponse>, CallError> {
-        let success: Vec<_> = requests
-            .into_iter()
-            .map(|request| pb::RequestOp {
-                request: Some(request),
-            })
-            .collect();
+        let success: Vec<_> =
+            requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect();
         let operations = success.len();
-        let txn = pb::TxnRequest {
-            compare,
-            success,
-            failure: Vec::new(),
-        };
+        let txn = pb::TxnRequest { compare, success, failure: Vec::new() };
         // Reads are sent as changes too, so that the plan and its writes use the same member.
         let result = self.client.change(async |client| {
             let mut kv = client.kv().max_decoding_message_size(RESPONSE_BYTES_MAX);
             kv.txn(client.request(txn)).await
         });
         let is_too_large = |text: &str| {
-            ["too many operations", "too large", "larger than max"]
-                .iter()
-                .any(|part| text.contains(part))
+            ["too many operations", "too large", "larger than max"].iter().any(|part| text.contains(part))
         };
         match result.map_err(|failure| failure.status) {
             Ok(response) => Ok(Batch::Done(response)),

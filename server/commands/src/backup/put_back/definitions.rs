@@ -27,11 +27,8 @@ pub(super) fn check(
     findings: &mut Findings,
 ) -> Result<(), CommandError> {
     let keep = findings.keep;
-    let written_keys: BTreeSet<_> = steps
-        .iter()
-        .filter(|step| step.writes())
-        .map(|step| &step.key[..])
-        .collect();
+    let written_keys: BTreeSet<_> =
+        steps.iter().filter(|step| step.writes()).map(|step| &step.key[..]).collect();
     for (definition, versions) in written_versions(merge, &written_keys, root)? {
         let value = match written_keys.contains(&definition[..]) {
             true => Some(value_of(merge, &definition)?),
@@ -61,10 +58,7 @@ pub(super) fn check(
             let hazard =
                 hazard_of_replacement(step, crd_versions, &objects_prefix, &written_keys, keep, cluster);
             findings.hazards.extend(hazard.unwrap_or_else(|error| {
-                Some(format!(
-                    "cannot check the objects under {}: {error}",
-                    escape(&objects_prefix)
-                ))
+                Some(format!("cannot check the objects under {}: {error}", escape(&objects_prefix)))
             }));
         }
     }
@@ -73,10 +67,7 @@ pub(super) fn check(
 
 /// Reports that the CRD with the key `definition` could not be read from the cluster.
 fn report_unread(definition: &[u8], error: &CallError, findings: &mut Findings) {
-    let finding = format!(
-        "cannot check the versions that {} defines: {error}",
-        escape(definition)
-    );
+    let finding = format!("cannot check the versions that {} defines: {error}", escape(definition));
     match error {
         // A user who may write some objects need not be allowed to read their CRD.
         CallError::Denied(_) => findings.warnings.push(finding),
@@ -151,8 +142,5 @@ fn version_of(value: &[u8]) -> Option<Vec<u8>> {
     let Form::Plain(api_version) = Form::of(value) else {
         return None;
     };
-    api_version
-        .rsplit(|byte| *byte == b'/')
-        .next()
-        .map(<[u8]>::to_vec)
+    api_version.rsplit(|byte| *byte == b'/').next().map(<[u8]>::to_vec)
 }

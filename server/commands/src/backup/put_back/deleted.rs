@@ -21,18 +21,12 @@ const ADVICE: &str = "delete it with kubectl first, or narrow the selection";
 /// Checks the objects that `steps` delete.
 pub(super) fn check(steps: &[Step], outlook: &mut Outlook<'_>, findings: &mut Findings) {
     let is_checked = |step: &&Step| step.action == Action::Delete && outlook.root.contains(&step.key);
-    let keys: Vec<_> = steps
-        .iter()
-        .filter(is_checked)
-        .map(|step| step.key.clone())
-        .collect();
+    let keys: Vec<_> = steps.iter().filter(is_checked).map(|step| step.key.clone()).collect();
     let mut found = Findings::new(findings.keep);
     let checked = check_finalizers(&keys, outlook, &mut found)
         .and_then(|()| check_contents(&keys, steps, outlook, &mut found));
     if let Err(error) = checked {
-        (findings.hazards).push(format!(
-            "cannot check the objects that would be deleted: {error:#}"
-        ));
+        (findings.hazards).push(format!("cannot check the objects that would be deleted: {error:#}"));
     }
     let rest = "objects that may need a cleanup";
     findings.warnings.extend(abridged(found.warnings, rest));
@@ -74,38 +68,26 @@ fn check_contents(
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     let root = outlook.root;
-    let mut containers: HashSet<_> = keys
-        .iter()
-        .filter(|key| root.is_container(key))
-        .map(|key| &key[..])
-        .collect();
+    let mut containers: HashSet<_> =
+        keys.iter().filter(|key| root.is_container(key)).map(|key| &key[..]).collect();
     if containers.is_empty() {
         return Ok(());
     }
     // Events expire by themselves.
     let is_contained = |key: &[u8]| {
         !root.belongs_to(key, EVENTS)
-            && root
-                .containers_of(key)
-                .any(|container| containers.contains(&container[..]))
+            && root.containers_of(key).any(|container| containers.contains(&container[..]))
     };
-    let mut objects: Vec<_> = steps
-        .iter()
-        .filter(|step| step.writes())
-        .map(|step| step.key.clone())
-        .collect();
+    let mut objects: Vec<_> =
+        steps.iter().filter(|step| step.writes()).map(|step| step.key.clone()).collect();
     for prefix in root.prefixes() {
         objects.extend(outlook.cluster.keys(prefix, is_contained)?);
     }
     for object in objects.iter().filter(|key| !outlook.is_deleted(key)) {
-        for container in root
-            .containers_of(object)
-            .filter(|container| containers.remove(&container[..]))
-        {
+        for container in root.containers_of(object).filter(|container| containers.remove(&container[..])) {
             let [container, object] = [&container[..], object].map(escape);
-            (findings.hazards).push(format!(
-                "{container} has objects that would stay behind, such as {object}; {ADVICE}"
-            ));
+            (findings.hazards)
+                .push(format!("{container} has objects that would stay behind, such as {object}; {ADVICE}"));
         }
     }
     Ok(())

@@ -29,10 +29,7 @@ pub(super) fn check(
     for step in steps.iter().filter(|step| step.writes()) {
         let value = value_of(merge, &step.key)?;
         if root.contains(&step.key) {
-            forms.insert((
-                root.resource_of(&step.key),
-                encryption_key(&value).map(<[u8]>::to_vec),
-            ));
+            forms.insert((root.resource_of(&step.key), encryption_key(&value).map(<[u8]>::to_vec)));
         } else if is_object(&value) {
             first_key_outside_root = first_key_outside_root.or(Some(&step.key));
         }
@@ -47,14 +44,9 @@ pub(super) fn check(
             None => hazard_of_plain(cluster, resource, root, origin, &mut findings.warnings),
         };
         let hazard_of_failed_check = |error| {
-            Some(format!(
-                "cannot check how the values under {} are encrypted: {error}",
-                escape(resource)
-            ))
+            Some(format!("cannot check how the values under {} are encrypted: {error}", escape(resource)))
         };
-        findings
-            .hazards
-            .extend(hazard.unwrap_or_else(hazard_of_failed_check));
+        findings.hazards.extend(hazard.unwrap_or_else(hazard_of_failed_check));
     }
     findings.hazards.extend(first_key_outside_root.map(|key| {
         format!(

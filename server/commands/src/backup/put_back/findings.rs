@@ -15,11 +15,7 @@ pub(super) struct Findings {
 
 impl Findings {
     pub(super) fn new(keep: &'static str) -> Self {
-        Self {
-            keep,
-            warnings: Vec::new(),
-            hazards: Vec::new(),
-        }
+        Self { keep, warnings: Vec::new(), hazards: Vec::new() }
     }
 
     pub(super) fn add(&mut self, is_hazard: bool, finding: String) {

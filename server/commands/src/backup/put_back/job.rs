@@ -60,9 +60,7 @@ impl Job {
     ) -> Result<Self, CommandError> {
         let on_conflict = match (arguments.is_set("replace")?, arguments.is_set(skip)?) {
             (true, true) => {
-                return Err(CommandError::Syntax(format!(
-                    "--replace and --{skip} exclude each other"
-                )));
+                return Err(CommandError::Syntax(format!("--replace and --{skip} exclude each other")));
             }
             (true, false) => Action::Replace,
             (false, true) => Action::Skip,
@@ -84,13 +82,7 @@ impl Job {
     pub(super) fn finish(&self, mut plan: Plan<'_>, cluster: &mut Cluster) -> Result<Vec<u64>, CommandError> {
         let spinner = progress::spinner("checking");
         self.check(&mut plan, cluster)?;
-        let Plan {
-            merge,
-            steps,
-            findings,
-            conflicts,
-            repeat,
-        } = plan;
+        let Plan { merge, steps, findings, conflicts, repeat } = plan;
         let changes = order::of_changes(steps, merge, &self.root)?;
         drop(spinner);
         let verdict = self.report(&findings);
@@ -131,27 +123,14 @@ impl Job {
 
     /// Adds the warnings and hazards of writing `plan` to its findings.
     fn check(&self, plan: &mut Plan<'_>, cluster: &mut Cluster) -> Result<(), CommandError> {
-        let Self {
-            origin,
-            root,
-            selection,
-            ..
-        } = self;
-        let Plan {
-            merge,
-            steps,
-            findings,
-            ..
-        } = plan;
+        let Self { origin, root, selection, .. } = self;
+        let Plan { merge, steps, findings, .. } = plan;
         if count(steps, Action::Leased) > 0 {
             findings.warnings.push(
                 "keys with a lease are skipped, because their lease has ended or will; their owners write them again".to_owned(),
             );
         }
-        if steps
-            .iter()
-            .any(|step| step.changes() && root.contains(&step.key))
-        {
+        if steps.iter().any(|step| step.changes() && root.contains(&step.key)) {
             findings.warnings.push(
                 "stop kube-controller-manager and all operators first, or they can delete or duplicate objects while only \
                  some are back; kube-apiserver keeps running".to_owned(),

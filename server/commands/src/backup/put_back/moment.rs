@@ -47,12 +47,7 @@ impl PutBack {
         client: Blocking,
         output: &mut dyn Write,
     ) -> Result<(), CommandError> {
-        let Job {
-            origin,
-            root,
-            selection,
-            ..
-        } = &self.0;
+        let Job { origin, root, selection, .. } = &self.0;
         if let Some(what) = selection.missing_in(merge, root)? {
             let origin = origin.name();
             return Err(CommandError::Failed(format!(
@@ -87,12 +82,7 @@ impl PutBack {
 
     /// Compares the selected keys of `merge` with the cluster's. The steps are in the order of creation.
     fn plan(&self, merge: &Merge, cluster: &mut Cluster) -> Result<Vec<Step>, CommandError> {
-        let Job {
-            root,
-            selection,
-            on_conflict,
-            ..
-        } = &self.0;
+        let Job { root, selection, on_conflict, .. } = &self.0;
         let spinner = progress::spinner("planning");
         let mut steps = Vec::with_capacity(merge.key_count());
         for record in merge.records() {
@@ -104,17 +94,11 @@ impl PutBack {
         drop(spinner);
         let (leased, mut unleased): (Vec<_>, Vec<_>) = steps.iter_mut().partition(|step| step.had_lease);
         leased.into_iter().for_each(|step| step.action = Action::Leased);
-        plan::compare(
-            &mut unleased,
-            merge,
-            cluster,
-            root,
-            |_, old_value, record| match record {
-                None => Action::Create,
-                Some(record) if record.lease == 0 && old_value == Some(&record.value) => Action::Unchanged,
-                Some(_) => *on_conflict,
-            },
-        )?;
+        plan::compare(&mut unleased, merge, cluster, root, |_, old_value, record| match record {
+            None => Action::Create,
+            Some(record) if record.lease == 0 && old_value == Some(&record.value) => Action::Unchanged,
+            Some(_) => *on_conflict,
+        })?;
         Ok(steps)
     }
 }
@@ -142,13 +126,7 @@ fn describe_conflicts(steps: &[Step]) -> Option<String> {
 }
 
 fn summary(steps: &[Step], is_applied: bool) -> String {
-    let actions = [
-        Action::Create,
-        Action::Replace,
-        Action::Unchanged,
-        Action::Skip,
-        Action::Leased,
-    ];
+    let actions = [Action::Create, Action::Replace, Action::Unchanged, Action::Skip, Action::Leased];
     let [created, replaced, unchanged, skipped, leased] = actions.map(|action| count(steps, action));
     let rest = format!("{unchanged} unchanged, {skipped} skipped as existing, {leased} skipped as leased");
     if is_applied {

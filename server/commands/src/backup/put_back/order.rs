@@ -18,28 +18,18 @@ pub(super) fn of_changes<'a>(
 ) -> Result<Vec<&'a Step>, CommandError> {
     let puts: Vec<_> = steps.iter().filter(|step| step.writes()).collect();
     let (mut places, mut owner_uids) = (HashMap::new(), vec![Vec::new(); puts.len()]);
-    for (place, step) in puts
-        .iter()
-        .enumerate()
-        .filter(|(_, step)| root.contains(&step.key))
-    {
+    for (place, step) in puts.iter().enumerate().filter(|(_, step)| root.contains(&step.key)) {
         let value = value_of(merge, &step.key)?;
         if let Some(metadata) = Metadata::of(&value) {
             let dependencies = Dependency::all_of(root, &step.key, &value, &metadata).into_iter();
             let targets = dependencies.flat_map(|dependency| dependency.targets);
-            owner_uids[place] = targets
-                .map(|target| target.uid)
-                .filter(|uid| !uid.is_empty())
-                .collect();
+            owner_uids[place] = targets.map(|target| target.uid).filter(|uid| !uid.is_empty()).collect();
             places.insert(metadata.uid, place);
         }
     }
-    let owners = owner_uids
-        .iter()
-        .map(|uids| uids.iter().filter_map(|uid| places.get(uid).copied()).collect());
-    let ordered = owners_first(owners.collect())
-        .into_iter()
-        .map(|place| puts[place]);
+    let owners =
+        owner_uids.iter().map(|uids| uids.iter().filter_map(|uid| places.get(uid).copied()).collect());
+    let ordered = owners_first(owners.collect()).into_iter().map(|place| puts[place]);
     let deletions = steps.iter().filter(|step| step.action == Action::Delete);
     Ok(ordered.chain(deletions).collect())
 }
@@ -69,10 +59,7 @@ mod tests {
 
     #[test]
     fn an_object_follows_its_owners_and_a_cycle_loses_none() {
-        assert_eq!(
-            owners_first(vec![vec![], vec![3], vec![], vec![4, 0], vec![]]),
-            [0, 4, 3, 1, 2]
-        );
+        assert_eq!(owners_first(vec![vec![], vec![3], vec![], vec![4, 0], vec![]]), [0, 4, 3, 1, 2]);
         assert_eq!(owners_first(vec![vec![1], vec![0], vec![2]]), [1, 0, 2]);
     }
 }

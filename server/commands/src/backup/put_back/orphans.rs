@@ -17,12 +17,7 @@ use crate::backup::kubernetes::value::Phase;
 use kelson_member::base::key_text::escape;
 
 /// The resources whose objects a controller makes again. Their orphans are listed last.
-const DERIVED: [&[u8]; 4] = [
-    b"pods/",
-    b"replicasets/",
-    b"controllerrevisions/",
-    ENDPOINT_SLICES,
-];
+const DERIVED: [&[u8]; 4] = [b"pods/", b"replicasets/", b"controllerrevisions/", ENDPOINT_SLICES];
 
 /// A written object that can be read, and is not terminating.
 struct Written<'a> {
@@ -102,14 +97,9 @@ fn check_readable(
     let root = outlook.root;
     let objects = read_written(steps, outlook)?;
     let mut losses = find_losses(&objects, outlook)?;
-    losses.sort_by_key(|loss| {
-        DERIVED
-            .iter()
-            .any(|part| root.belongs_to(&loss.object.step.key, part))
-    });
-    let orphan_keys: HashSet<_> = (losses.iter().filter(|loss| loss.is_fatal()))
-        .map(|loss| &loss.object.step.key)
-        .collect();
+    losses.sort_by_key(|loss| DERIVED.iter().any(|part| root.belongs_to(&loss.object.step.key, part)));
+    let orphan_keys: HashSet<_> =
+        (losses.iter().filter(|loss| loss.is_fatal())).map(|loss| &loss.object.step.key).collect();
     let undoes_request = match selection {
         Selection::Exact(_) => true,
         Selection::Namespace { .. } => false,
@@ -119,14 +109,10 @@ fn check_readable(
     let mut found = Findings::new(keep);
     for loss in &losses {
         if let Bond::Claim { is_retained } = loss.bond {
-            found
-                .hazards
-                .extend(hazard_of_volume(loss, is_retained, keep, outlook)?);
+            found.hazards.extend(hazard_of_volume(loss, is_retained, keep, outlook)?);
             continue;
         }
-        let Written {
-            step, has_finalizer, ..
-        } = loss.object;
+        let Written { step, has_finalizer, .. } = loss.object;
         // An operator's finalizer deletes what the object stands for, which a newer object may be using.
         let has_cleanup = *has_finalizer && root.definition_of(&step.key).is_some();
         let is_costly = undoes_request || step.action == Action::Replace || has_cleanup;
@@ -207,9 +193,7 @@ fn find_losses<'a>(objects: &'a [Written<'a>], outlook: &mut Outlook<'_>) -> any
 
 /// Returns the finding for an object that lacks its owner or its service account.
 fn describe(loss: &Loss<'_>, keep: &str) -> String {
-    let Loss {
-        object, target, fate, ..
-    } = loss;
+    let Loss { object, target, fate, .. } = loss;
     let key = escape(&object.step.key);
     let owner = escape(format!("{} {}", target.kind, target.name).as_bytes());
     let advice = match (fate, object.step.action) {
@@ -227,10 +211,7 @@ fn describe(loss: &Loss<'_>, keep: &str) -> String {
             "to keep it, remove its ownerReferences with kubectl after the write and before the controllers start"
         }
     };
-    format!(
-        "Kubernetes would delete {key}, because its owner {owner} {}; {advice}",
-        state(*fate)
-    )
+    format!("Kubernetes would delete {key}, because its owner {owner} {}; {advice}", state(*fate))
 }
 
 /// Returns the hazard of writing a volume that lacks its claim. A retained volume is only released, which

@@ -32,10 +32,7 @@ struct Occupant {
 
 impl Occupant {
     fn of(value: &[u8]) -> Self {
-        Self {
-            uid: uid_of(value),
-            phase: Phase::of(value),
-        }
+        Self { uid: uid_of(value), phase: Phase::of(value) }
     }
 }
 
@@ -134,8 +131,7 @@ impl<'a> Outlook<'a> {
         }
         let group_prefix = [root.prefix(), group.as_bytes(), b"/"].concat();
         let is_of_group = |key: &&Bytes| {
-            root.objects_defined_by(key)
-                .is_some_and(|objects| objects.starts_with(&group_prefix))
+            root.objects_defined_by(key).is_some_and(|objects| objects.starts_with(&group_prefix))
         };
         let keys = self.definition_keys.iter().flatten().filter(is_of_group);
         let mut resources = Vec::new();

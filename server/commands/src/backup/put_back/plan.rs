@@ -115,10 +115,7 @@ impl Step {
             // A key that was never deleted still has the same object.
             _ => is_encrypted && self.create_revision != present.create_revision,
         };
-        is_another.then_some(Successor {
-            uid,
-            create_revision: present.create_revision,
-        })
+        is_another.then_some(Successor { uid, create_revision: present.create_revision })
     }
 }
 
@@ -232,9 +229,7 @@ pub(super) fn write(
 /// Returns the value of `key` in the backup. The value is empty if `merge` lacks the key.
 pub(super) fn value_of(merge: &Merge, key: &[u8]) -> Result<Bytes, CommandError> {
     let record = merge.get(key).map_err(scratch_failed)?.unwrap_or_default();
-    Ok(Bytes::copy_from_slice(
-        KeyValue::decode(&record).unwrap_or_default().value,
-    ))
+    Ok(Bytes::copy_from_slice(KeyValue::decode(&record).unwrap_or_default().value))
 }
 
 pub(super) fn scratch_failed(error: std::io::Error) -> CommandError {

@@ -42,19 +42,16 @@ pub(super) fn check(
         Ok(Some(value)) if value == old_value => return Ok(()),
         Ok(Some(value)) => match (uid_of(&old_value), uid_of(&value)) {
             (Some(old_uid), Some(uid)) if old_uid == uid => return Ok(()),
-            (Some(_), Some(_)) => (
-                true,
-                "is of another cluster, because kube-system has another uid".to_owned(),
-            ),
-            _ => (
-                false,
-                "may be of another cluster, because the uid of kube-system cannot be read".to_owned(),
-            ),
+            (Some(_), Some(_)) => {
+                (true, "is of another cluster, because kube-system has another uid".to_owned())
+            }
+            _ => {
+                (false, "may be of another cluster, because the uid of kube-system cannot be read".to_owned())
+            }
         },
-        Err(error) => (
-            false,
-            format!("may be of another cluster, because kube-system cannot be read ({error})"),
-        ),
+        Err(error) => {
+            (false, format!("may be of another cluster, because kube-system cannot be read ({error})"))
+        }
     };
     if is_foreign && objects().any(|step| step.key == key && step.action == Action::Replace) {
         findings.hazards.push(format!(

@@ -62,10 +62,8 @@ impl Cost {
 /// Checks the objects that `steps` delete, or replace by one with another uid.
 pub(super) fn check(steps: &[Step], outlook: &mut Outlook<'_>, findings: &mut Findings) {
     let root = outlook.root;
-    let recreated: Recreated<'_> = steps
-        .iter()
-        .filter_map(|step| Some((&step.key[..], step.successor.as_ref()?)))
-        .collect();
+    let recreated: Recreated<'_> =
+        steps.iter().filter_map(|step| Some((&step.key[..], step.successor.as_ref()?))).collect();
     if recreated.is_empty() {
         return;
     }
@@ -128,10 +126,8 @@ fn find_costs(recreated: &Recreated<'_>, outlook: &mut Outlook<'_>) -> anyhow::R
         let of_key = costs.entry(Bytes::copy_from_slice(key)).or_default();
         of_key.push((cost, victim.clone()));
     };
-    let keys_by_uid: HashMap<_, _> = recreated
-        .iter()
-        .filter_map(|(key, successor)| Some((successor.uid.as_deref()?, *key)))
-        .collect();
+    let keys_by_uid: HashMap<_, _> =
+        recreated.iter().filter_map(|(key, successor)| Some((successor.uid.as_deref()?, *key))).collect();
     for (victim, dependency) in &survey.dependents {
         let mut lost_target = None;
         let mut has_other_target = false;
@@ -217,9 +213,8 @@ impl Survey {
         // `orphans.rs` checks the values that are written. Of their present values, only a Pod's matters.
         let is_recreated_pod = |key: &[u8]| root.belongs_to(key, PODS) && recreated.contains_key(key);
         keys.retain(|key| !outlook.is_deleted(key) && (!outlook.is_written(key) || is_recreated_pod(key)));
-        let names: HashSet<_> = (recreated.keys())
-            .filter_map(|key| key.rsplit(|byte| *byte == b'/').next())
-            .collect();
+        let names: HashSet<_> =
+            (recreated.keys()).filter_map(|key| key.rsplit(|byte| *byte == b'/').next()).collect();
         let mut survey = Self::default();
         outlook.cluster.visit(&keys, |key, record| {
             // Only Events and the like have a lease.
@@ -244,10 +239,7 @@ impl Survey {
                 if root.belongs_to(key, VOLUMES) {
                     self.encrypted_volume = self.encrypted_volume.take().max(Some(change.clone()));
                 }
-                let newest = self
-                    .encrypted_objects
-                    .entry(namespace.map(<[u8]>::to_vec))
-                    .or_default();
+                let newest = self.encrypted_objects.entry(namespace.map(<[u8]>::to_vec)).or_default();
                 *newest = change.max(newest.clone());
                 return;
             }

@@ -51,34 +51,20 @@ pub(super) struct Definition {
 impl Selection {
     pub(super) fn of(arguments: &Arguments, root: &Root) -> Result<Self, CommandError> {
         // The last value would win, and the user would take the others for restored.
-        if let Some(flag) = ["namespace", "prefix"]
-            .iter()
-            .find(|flag| arguments.all_given(flag).len() > 1)
-        {
+        if let Some(flag) = ["namespace", "prefix"].iter().find(|flag| arguments.all_given(flag).len() > 1) {
             return Err(CommandError::Syntax(format!(
                 "--{flag} cannot be repeated; run the command once for each"
             )));
         }
         let namespace = arguments.typed("namespace", |name| match is_label(name) {
-            true => Ok(Self::Namespace {
-                name: name.to_owned(),
-                key: root.namespace_key(name.as_bytes()),
-            }),
+            true => Ok(Self::Namespace { name: name.to_owned(), key: root.namespace_key(name.as_bytes()) }),
             false => Err("it is not the name of a namespace".to_owned()),
         })?;
         let keys = arguments.all_given("exact").into_iter().map(exact_key);
         let keys = keys.collect::<Result<BTreeSet<_>, _>>()?;
-        let definitions = arguments
-            .all_given("crd")
-            .into_iter()
-            .map(|name| Definition::named(name, root));
+        let definitions = arguments.all_given("crd").into_iter().map(|name| Definition::named(name, root));
         let definitions = definitions.collect::<Result<Vec<_>, _>>()?;
-        match (
-            arguments.key("prefix")?,
-            namespace,
-            keys.is_empty(),
-            definitions.is_empty(),
-        ) {
+        match (arguments.key("prefix")?, namespace, keys.is_empty(), definitions.is_empty()) {
             (Some(prefix), None, true, true) if !prefix.is_empty() => Ok(Self::Prefix(prefix)),
             (None, Some(namespace), true, true) => Ok(namespace),
             (None, None, false, true) => Ok(Self::Exact(keys)),
@@ -91,10 +77,7 @@ impl Selection {
 
     /// As [`Selection::of`], but selects all keys if none of the flags is given.
     pub(super) fn or_all(arguments: &Arguments, root: &Root) -> Result<Self, CommandError> {
-        match ["exact", "prefix", "namespace", "crd"]
-            .iter()
-            .any(|flag| arguments.is_given(flag))
-        {
+        match ["exact", "prefix", "namespace", "crd"].iter().any(|flag| arguments.is_given(flag)) {
             true => Self::of(arguments, root),
             false => Ok(Self::Prefix(Vec::new())),
         }
@@ -159,10 +142,7 @@ impl Selection {
                  --prefix and their own --etcd-prefix"
             )
         };
-        Ok(abridged(
-            counts.into_iter().map(warning).collect(),
-            "prefixes that are left out",
-        ))
+        Ok(abridged(counts.into_iter().map(warning).collect(), "prefixes that are left out"))
     }
 
     /// Returns the number of keys in `merge` that `prefix`, which is this selection's, selects.
@@ -179,17 +159,15 @@ impl Selection {
                 let is_empty = Self::count_in(prefix, merge, root)? == 0;
                 return Ok(is_empty.then(|| "any key with that prefix".to_owned()));
             }
-            Self::Exact(keys) => keys
-                .iter()
-                .map(|key| (key, format!("the key {}", escape(key))))
-                .collect::<Vec<_>>(),
+            Self::Exact(keys) => {
+                keys.iter().map(|key| (key, format!("the key {}", escape(key)))).collect::<Vec<_>>()
+            }
             Self::Namespace { key, .. } => {
                 vec![(key, format!("that namespace under {}", escape(root.prefix())))]
             }
-            Self::Definitions(definitions) => definitions
-                .iter()
-                .map(|crd| (&crd.key, format!("the CRD {}", crd.name)))
-                .collect::<Vec<_>>(),
+            Self::Definitions(definitions) => {
+                definitions.iter().map(|crd| (&crd.key, format!("the CRD {}", crd.name))).collect::<Vec<_>>()
+            }
         };
         for (key, description) in required {
             if merge.get(key).map_err(scratch_failed)?.is_none() {
@@ -221,11 +199,7 @@ impl Definition {
         // Kubernetes requires a dot in the group of a CRD.
         let is_valid = |(_, group): &(&str, &str)| group.contains('.') && name.split('.').all(is_label);
         let Some((plural, group)) = name.split_once('.').filter(is_valid) else {
-            return Err(invalid(
-                "crd",
-                name,
-                "expected PLURAL.GROUP, such as widgets.example.com",
-            ));
+            return Err(invalid("crd", name, "expected PLURAL.GROUP, such as widgets.example.com"));
         };
         Ok(Self {
             name: name.to_owned(),

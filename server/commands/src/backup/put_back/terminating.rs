@@ -67,16 +67,8 @@ pub(super) fn check_objects(
         let key = escape(&step.key);
         // The value that counts is the one that the cluster will hold afterwards.
         let (phase, place, advice) = match step.writes() {
-            true => (
-                Some(step.phase),
-                origin.name(),
-                "check with `history` that its deletion began later",
-            ),
-            false => (
-                step.present_phase,
-                "cluster",
-                "check with kubectl that it is not terminating",
-            ),
+            true => (Some(step.phase), origin.name(), "check with `history` that its deletion began later"),
+            false => (step.present_phase, "cluster", "check with kubectl that it is not terminating"),
         };
         match phase {
             Some(Phase::Terminating) if step.writes() => findings.hazards.push(format!(
@@ -131,11 +123,7 @@ pub(super) fn check_containers(
     };
     let written_count = steps.iter().filter(|step| step.writes()).count();
     for ((key, object_count), phase) in containers.iter().zip(phases) {
-        let flag = if root.is_namespace(key) {
-            "--namespace"
-        } else {
-            "--crd"
-        };
+        let flag = if root.is_namespace(key) { "--namespace" } else { "--crd" };
         let key = escape(key);
         match phase {
             None => findings.warnings.push(format!(
@@ -161,10 +149,7 @@ pub(super) fn check_containers(
 /// Returns the number of written objects in each namespace and CRD, by that container's key.
 fn written_objects(steps: &[Step], root: &Root) -> BTreeMap<Bytes, usize> {
     let mut containers = BTreeMap::new();
-    for step in steps
-        .iter()
-        .filter(|step| step.writes() && step.phase != Phase::Unknown)
-    {
+    for step in steps.iter().filter(|step| step.writes() && step.phase != Phase::Unknown) {
         for container in root.containers_of(&step.key) {
             *containers.entry(container.into()).or_default() += 1;
         }
@@ -175,8 +160,6 @@ fn written_objects(steps: &[Step], root: &Root) -> BTreeMap<Bytes, usize> {
 /// Returns the phase of each of `keys` in the cluster, or `None` for a key that does not exist.
 fn read_phases(keys: &[Bytes], cluster: &mut Cluster) -> Result<Vec<Option<Phase>>, CommandError> {
     let mut phases = Vec::new();
-    cluster.visit(keys, |_, record| {
-        phases.push(record.map(|record| Phase::of(&record.value)))
-    })?;
+    cluster.visit(keys, |_, record| phases.push(record.map(|record| Phase::of(&record.value))))?;
     Ok(phases)
 }

@@ -40,11 +40,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let path = &arguments.file();
     let allows_stale = arguments.is_set(ALLOW_STALE.name)?;
     destination::check_new(path)?;
-    let rescue = Rescue::open(
-        &data_dir,
-        arguments.path("wal-dir").as_deref(),
-        arguments.keys_for_reading()?,
-    )?;
+    let rescue =
+        Rescue::open(&data_dir, arguments.path("wal-dir").as_deref(), arguments.keys_for_reading()?)?;
     if let Some(refusal) = rescue.staleness().filter(|_| !allows_stale) {
         return Err(CommandError::Failed(refusal));
     }
@@ -54,11 +51,6 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         ExportError::Write(error) => file.write_failed(error),
     })?;
     file.commit(&mut progress::bar("verifying", 2 * bytes))?;
-    writeln!(
-        output,
-        "exported revision {} to {} ({bytes} bytes)",
-        rescue.revision(),
-        path.display()
-    )?;
+    writeln!(output, "exported revision {} to {} ({bytes} bytes)", rescue.revision(), path.display())?;
     Ok(write!(output, "{}", rescue.report())?)
 }

@@ -43,11 +43,7 @@ pub struct Input {
 
 impl From<Database> for Input {
     fn from(database: Database) -> Self {
-        Self {
-            database,
-            rescue_report: None,
-            staleness: None,
-        }
+        Self { database, rescue_report: None, staleness: None }
     }
 }
 
@@ -58,11 +54,7 @@ impl Input {
         let path: &Path = &arguments.file();
         let wal_dir = arguments.path("from-wal-dir");
         let is_stdin = path == Path::new("-");
-        let name = if is_stdin {
-            Path::new("standard input")
-        } else {
-            path
-        };
+        let name = if is_stdin { Path::new("standard input") } else { path };
         let unpacker = Unpacker {
             name,
             scratch,

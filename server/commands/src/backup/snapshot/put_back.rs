@@ -89,8 +89,5 @@ pub(super) fn merge(
 
 fn scratch_failed(error: std::io::Error) -> CommandError {
     let directory = std::env::temp_dir();
-    CommandError::Failed(format!(
-        "cannot use a temporary file in {}: {error}",
-        directory.display()
-    ))
+    CommandError::Failed(format!("cannot use a temporary file in {}: {error}", directory.display()))
 }

@@ -50,19 +50,11 @@ impl Replaced {
             Rescue::open(&config.data_dir, config.wal_dir.as_deref(), keys)
                 .or_else(|_| Rescue::open(&database, None, keys))
                 .map(|rescue| {
-                    (
-                        rescue.revision(),
-                        rescue.has_auth(),
-                        rescue.peer_urls(),
-                        rescue.is_as_restored(),
-                    )
+                    (rescue.revision(), rescue.has_auth(), rescue.peer_urls(), rescue.is_as_restored())
                 })
         };
-        let warn = |why: &CommandError| {
-            say(&format!(
-                "warning: the revision of the old data is unknown: {why}\n"
-            ))
-        };
+        let warn =
+            |why: &CommandError| say(&format!("warning: the revision of the old data is unknown: {why}\n"));
         let identity = data_dir::identity_in(&config.data_dir).unwrap_or_default();
         // A start that is refused leaves no records, and only an import writes `wal-id`.
         let is_unstarted_import = member.join(data_dir::WAL_ID).exists()
@@ -86,10 +78,7 @@ impl Replaced {
         is_raised: bool,
         cluster: &Bootstrap,
     ) -> anyhow::Result<()> {
-        let mut others = cluster
-            .members
-            .iter()
-            .filter(|member| member.id != cluster.member_id);
+        let mut others = cluster.members.iter().filter(|member| member.id != cluster.member_id);
         let belongs_to_other_member = others.any(|other| other.peer_urls == self.peer_urls);
         if belongs_to_other_member && !self.is_unused {
             bail!(
@@ -124,10 +113,7 @@ pub(super) fn refuse_encrypted(config: &Config) -> anyhow::Result<()> {
         Tables::open(Arc::new(ReadOnlyDisk::new()), &database, 0).err(),
         Wal::check_keys(&ReadOnlyDisk::new(), &wal).err(),
     ];
-    if faults
-        .iter()
-        .any(|fault| matches!(fault, Some(Fault::MissingKey { .. })))
-    {
+    if faults.iter().any(|fault| matches!(fault, Some(Fault::MissingKey { .. }))) {
         bail!(
             "the data that would be replaced is encrypted, and the restored data would not be. Give the member's \
              --encryption-key-file or --encryption-key-command. If that key is lost, give a new one"

@@ -68,12 +68,7 @@ impl Rescue {
             data_dir::check_wal_id(&member, &wal)?;
         }
         let owner = identity.map(|identity| (identity.cluster_id, identity.member_id));
-        Self::new(
-            encryption::read_only(ReadOnlyDisk::new(), keys),
-            &database,
-            Some(&wal),
-            owner,
-        )
+        Self::new(encryption::read_only(ReadOnlyDisk::new(), keys), &database, Some(&wal), owner)
     }
 
     /// Opens the file `database` of `disk` without a log. A `wal_dir` is refused, because nothing would show
@@ -116,11 +111,7 @@ impl Rescue {
                 "the member has not received any data yet, or had it only in its log{why}; use another"
             )));
         };
-        Ok(Self {
-            rescued,
-            position,
-            expects_log: wal.is_some(),
-        })
+        Ok(Self { rescued, position, expects_log: wal.is_some() })
     }
 
     /// Whether the state is that of a restore, to which no leader has added an entry.
@@ -142,10 +133,7 @@ impl Rescue {
     pub(crate) fn peer_urls(&self) -> Vec<String> {
         let own_id = self.rescued.owner.map(|(_, member)| member);
         let mut members = self.rescued.store.reader().members().into_iter();
-        members
-            .find(|member| Some(member.id) == own_id)
-            .unwrap_or_default()
-            .peer_urls
+        members.find(|member| Some(member.id) == own_id).unwrap_or_default().peer_urls
     }
 
     /// Returns the refusal of a state whose log is missing or corrupt, which [`ALLOW_STALE`] overrides.

@@ -95,12 +95,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let has_key = arguments.keys()?.active_id().is_some();
     // If root runs the restore, the new files must still belong to the user that runs the member.
     follow_restored_member(&config.data_dir);
-    let restore = Restore::claim(
-        &config.data_dir,
-        config.wal_dir.as_deref(),
-        encoding,
-        should_replace,
-    )?;
+    let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref(), encoding, should_replace)?;
     if arguments.keys()?.ids().next().is_none() {
         refuse_encrypted(&config)?;
     }
@@ -110,11 +105,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     } else {
         (Input::open(arguments, restore.scratch(), has_key)?, 0)
     };
-    let Input {
-        database: snapshot,
-        rescue_report,
-        staleness,
-    } = input;
+    let Input { database: snapshot, rescue_report, staleness } = input;
     if let Some(refusal) = staleness.filter(|_| !allows_stale) {
         return Err(CommandError::Failed(refusal));
     }
@@ -133,16 +124,12 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         ));
     }
     // Clients may have seen every revision up to that of the data that is replaced, and those in the archive.
-    let old_revision = old_member
-        .as_ref()
-        .map_or(0, |member| member.revision)
-        .max(archived_revision);
+    let old_revision = old_member.as_ref().map_or(0, |member| member.revision).max(archived_revision);
     if let Some(flags) = revision_flags.filter(|_| is_archive) {
         flags.check_above_archive(&snapshot, archived_revision, old_revision)?;
     }
-    let revision_plan = revision_flags
-        .map(|flags| flags.resolve(&snapshot, &cluster, old_revision))
-        .transpose()?;
+    let revision_plan =
+        revision_flags.map(|flags| flags.resolve(&snapshot, &cluster, old_revision)).transpose()?;
     let rewrite = revision_plan.map(|plan| plan.rewrite);
     let added_revisions = rewrite.map_or(0, |rewrite| rewrite.bump);
     if let Some(old_member) = old_member {
@@ -195,10 +182,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     if let Some(rescue_report) = rescue_report {
         write!(output, "{rescue_report}")?;
         if cluster.members.len() > 1 {
-            writeln!(
-                output,
-                "warning: restore every member from these same files, not each from its own"
-            )?;
+            writeln!(output, "warning: restore every member from these same files, not each from its own")?;
         }
     }
     Ok(())
@@ -208,9 +192,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
 fn is_from_archive(arguments: &Arguments, cluster: &Bootstrap) -> Result<bool, CommandError> {
     match arguments.text("at").is_some() {
         false if arguments.is_given("timeline") => Err(CommandError::syntax("--timeline needs --at")),
-        true if arguments.is_given("from-wal-dir") || arguments.is_given("max-unpacked-bytes") => Err(
-            CommandError::syntax("--at excludes --from-wal-dir and --max-unpacked-bytes"),
-        ),
+        true if arguments.is_given("from-wal-dir") || arguments.is_given("max-unpacked-bytes") => {
+            Err(CommandError::syntax("--at excludes --from-wal-dir and --max-unpacked-bytes"))
+        }
         // The archive grows and the clock advances between the members' commands.
         true if cluster.members.len() > 1 => Err(CommandError::syntax(
             "--at restores a single member, because several could get different data. Run `kelson archive export` \
@@ -238,12 +222,7 @@ fn member_config(arguments: &Arguments) -> Result<Config, CommandError> {
 }
 
 fn report(imported: &Imported, rewrite: Option<Rewrite>, output: &mut dyn Write) -> io::Result<()> {
-    let Imported {
-        revision,
-        keys,
-        leases,
-        ..
-    } = imported;
+    let Imported { revision, keys, leases, .. } = imported;
     writeln!(output, "revision: {revision}, keys: {keys}, leases: {leases}")?;
     if let Some(revision) = rewrite.and_then(|rewrite| rewrite.to_revision) {
         writeln!(output, "the keys are those of revision {revision}")?;
@@ -252,14 +231,8 @@ fn report(imported: &Imported, rewrite: Option<Rewrite>, output: &mut dyn Write)
         format!("leases that had ended, and now expire in {ROLLED_BACK_LEASE_TTL_SECONDS} s unless renewed");
     for (count, what) in [
         (imported.rolled_back_leases, short_lived.as_str()),
-        (
-            imported.missing_leases,
-            "leases that keys refer to but were missing, and now have the maximum TTL",
-        ),
-        (
-            imported.alarms,
-            "active alarms, which `kelson alarm disarm` clears",
-        ),
+        (imported.missing_leases, "leases that keys refer to but were missing, and now have the maximum TTL"),
+        (imported.alarms, "active alarms, which `kelson alarm disarm` clears"),
     ] {
         if count > 0 {
             writeln!(output, "warning: {what}: {count}")?;

@@ -129,17 +129,11 @@ impl RevisionFlags {
                          --new-revision={revision}, with this same value on every member{alternative}"
                     )));
                 }
-                (
-                    revision - snapshot_revision,
-                    revision == clock_revision(now, known),
-                )
+                (revision - snapshot_revision, revision == clock_revision(now, known))
             }
         };
         let to_revision = self.to_revision;
-        Ok(RevisionPlan {
-            rewrite: Rewrite { bump, to_revision },
-            is_absolute,
-        })
+        Ok(RevisionPlan { rewrite: Rewrite { bump, to_revision }, is_absolute })
     }
 }
 

@@ -58,9 +58,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     if let Err(cause) = check_freshness(&client) {
         let why = format!("{cause:#}, so the snapshot may lack acknowledged writes");
         if !allows_stale {
-            return Err(CommandError::Failed(format!(
-                "{why}; --allow-stale saves it anyway"
-            )));
+            return Err(CommandError::Failed(format!("{why}; --allow-stale saves it anyway")));
         }
         say(&format!("warning: {why}\n"));
     }
@@ -71,23 +69,16 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         (request.metadata_mut()).insert(ALLOW_STALE, MetadataValue::from_static("true"));
     }
     let call = maintenance.snapshot(request);
-    let mut blocks = client
-        .within(FIRST_BLOCK_TIMEOUT, call)
-        .map_err(describe_failure)?
-        .into_inner();
+    let mut blocks = client.within(FIRST_BLOCK_TIMEOUT, call).map_err(describe_failure)?.into_inner();
     let mut bytes = 0;
     let mut bar = None;
     let mut block_timeout = FIRST_BLOCK_TIMEOUT;
-    while let Some(block) = client
-        .within(block_timeout, blocks.message())
-        .map_err(describe_failure)?
-    {
+    while let Some(block) = client.within(block_timeout, blocks.message()).map_err(describe_failure)? {
         // The member is still measuring the snapshot.
         if block.blob.is_empty() {
             continue;
         }
-        file.write_all(&block.blob)
-            .map_err(|error| file.write_failed(error))?;
+        file.write_all(&block.blob).map_err(|error| file.write_failed(error))?;
         bytes += block.blob.len() as u64;
         // The total size is unknown until the first block arrives.
         let total_bytes = bytes.saturating_add(block.remaining_bytes);
@@ -100,10 +91,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let (revision, _) = Database::open(&ReadOnlyDisk::new(), path)?.newest()?;
     let url = &client.url;
     let file = path.display();
-    Ok(writeln!(
-        output,
-        "saved revision {revision} from {url} to {file} ({bytes} bytes)"
-    )?)
+    Ok(writeln!(output, "saved revision {revision} from {url} to {file} ({bytes} bytes)")?)
 }
 
 /// Makes the member apply all acknowledged writes, by a linearizable read. A member can lag although it
@@ -112,11 +100,7 @@ fn check_freshness(client: &Blocking) -> anyhow::Result<()> {
     if !client.has_leader() {
         bail!("no endpoint knows a leader");
     }
-    let read = RangeRequest {
-        key: "\0".into(),
-        count_only: true,
-        ..Default::default()
-    };
+    let read = RangeRequest { key: "\0".into(), count_only: true, ..Default::default() };
     let mut kv = KvClient::new(client.channel());
     let mut attempt = || client.within(BLOCK_TIMEOUT, kv.range(client.request(read.clone())));
     // One attempt can meet a change of the leader.
@@ -129,10 +113,9 @@ fn check_freshness(client: &Blocking) -> anyhow::Result<()> {
             );
             Ok(())
         }
-        Err(status) => Err(anyhow!(
-            "the member has not caught up with a leader ({})",
-            client.failure(&status)
-        )),
+        Err(status) => {
+            Err(anyhow!("the member has not caught up with a leader ({})", client.failure(&status)))
+        }
         Ok(_) => Ok(()),
     }
 }

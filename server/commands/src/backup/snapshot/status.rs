@@ -33,22 +33,11 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let input = Input::open_with_warnings(arguments)?;
     let bytes = input.database.bytes();
     // The version has been validated: it consists of numbers and dots.
-    let version = input
-        .database
-        .header()
-        .storage_version
-        .clone()
-        .unwrap_or_default();
-    let Status {
-        hash, revision, keys, ..
-    } = input.read_verified(|database, progress| Ok(Status::of(database, progress)?))?;
-    let cells = [
-        format!("{hash:x}"),
-        revision.to_string(),
-        keys.to_string(),
-        si_bytes(bytes),
-        version.clone(),
-    ];
+    let version = input.database.header().storage_version.clone().unwrap_or_default();
+    let Status { hash, revision, keys, .. } =
+        input.read_verified(|database, progress| Ok(Status::of(database, progress)?))?;
+    let cells =
+        [format!("{hash:x}"), revision.to_string(), keys.to_string(), si_bytes(bytes), version.clone()];
     match format {
         "json" => writeln!(
             output,

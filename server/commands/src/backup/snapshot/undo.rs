@@ -43,15 +43,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         check_revisions(database, &undo)?;
         let mut tally = Tally::default();
         for_each_change(database, progress, |revision, kv| {
-            undo.observe(
-                &mut tally,
-                &Change {
-                    revision,
-                    kv,
-                    author: None,
-                },
-                true,
-            );
+            undo.observe(&mut tally, &Change { revision, kv, author: None }, true);
         })?;
         let rewind = undo.rewind(tally)?;
         let merge = put_back::merge(database, *rewind.revisions.end(), rewind.filter.clone(), progress)?;
@@ -63,13 +55,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             "warning: the snapshot ends at revision {newest}, so the cluster's later changes are not undone\n"
         ));
     }
-    undo.run(
-        &rewind,
-        &merge,
-        &put_back::name_of(arguments),
-        &mut cluster,
-        output,
-    )
+    undo.run(&rewind, &merge, &put_back::name_of(arguments), &mut cluster, output)
 }
 
 /// Fails unless the snapshot has all selected revisions, and the state before them.

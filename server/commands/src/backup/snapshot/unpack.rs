@@ -121,9 +121,9 @@ impl Unpacker<'_> {
         let files: Vec<_> = names.filter(|(_, name)| !name.ends_with(b"/")).collect();
         let [(index, _)] = files[..] else {
             let count = files.len();
-            return Err(self.unreadable(format!(
-                "the archive has {count} files; extract the snapshot from it"
-            )));
+            return Err(
+                self.unreadable(format!("the archive has {count} files; extract the snapshot from it"))
+            );
         };
         self.copy_database(archive.by_index(index).map_err(|error| self.unreadable(error))?)
     }
@@ -174,8 +174,7 @@ impl Unpacker<'_> {
     /// result.
     fn limit(&self) -> u64 {
         let room = DiskSpace::of(&RealDisk::new(), self.scratch).and_then(DiskSpace::unpacked_bytes_max);
-        self.bytes_max
-            .unwrap_or(UNPACKED_BYTES_MAX.min(room.unwrap_or(u64::MAX)))
+        self.bytes_max.unwrap_or(UNPACKED_BYTES_MAX.min(room.unwrap_or(u64::MAX)))
     }
 
     fn unreadable(&self, why: impl std::fmt::Display) -> CommandError {

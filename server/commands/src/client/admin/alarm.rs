@@ -27,13 +27,8 @@ pub const GROUP: Command = Command {
 
 /// Returns the alarms of all members.
 pub(super) async fn active(session: &mut Session) -> Result<AlarmResponse, Failure> {
-    let request = AlarmRequest {
-        action: AlarmAction::Get.into(),
-        ..AlarmRequest::default()
-    };
-    session
-        .read(async |client| client.maintenance().alarm(client.request(request)).await)
-        .await
+    let request = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
+    session.read(async |client| client.maintenance().alarm(client.request(request)).await).await
 }
 
 /// Returns the name of the kind of `alarm`, or its number if this release does not know it.
@@ -54,11 +49,7 @@ fn disarm(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
         let mut cleared_alarms = AlarmResponse::default();
         for AlarmMember { member_id, alarm } in active(session).await?.alarms {
             let action = AlarmAction::Deactivate.into();
-            let request = AlarmRequest {
-                action,
-                member_id,
-                alarm,
-            };
+            let request = AlarmRequest { action, member_id, alarm };
             let clearing =
                 session.change(async |client| client.maintenance().alarm(client.request(request)).await);
             cleared_alarms.alarms.extend(clearing.await?.alarms);
@@ -74,20 +65,14 @@ fn print(response: &AlarmResponse, printer: &mut Printer<'_>) -> Result<(), Comm
         id => format!("memberID:{id} alarm:{}", kind(alarm)),
     };
     let object = |alarm: &AlarmMember| {
-        json::object([
-            ("memberID", alarm.member_id.to_string()),
-            ("alarm", alarm.alarm.to_string()),
-        ])
+        json::object([("memberID", alarm.member_id.to_string()), ("alarm", alarm.alarm.to_string())])
     };
     let alarms = json::array(response.alarms.iter().map(object));
     let json = json::response(response.header, [("alarms", alarms)]);
     printer.result_with_fields(response.alarms.iter().map(line), &json, |fields| {
         fields.header(response.header);
         for alarm in &response.alarms {
-            fields
-                .id("MemberID", alarm.member_id)
-                .plain("AlarmType", kind(alarm))
-                .end_item();
+            fields.id("MemberID", alarm.member_id).plain("AlarmType", kind(alarm)).end_item();
         }
     })
 }

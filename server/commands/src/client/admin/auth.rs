@@ -39,12 +39,8 @@ pub const GROUP: Command = Command {
 };
 
 fn enable(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let enable = async |client: &Client| {
-        client
-            .auth()
-            .auth_enable(client.request(pb::AuthEnableRequest {}))
-            .await
-    };
+    let enable =
+        async |client: &Client| client.auth().auth_enable(client.request(pb::AuthEnableRequest {})).await;
     with_session(arguments, async |session| match session.change(enable).await {
         Err(failure) if failure.status.message() == ClientError::RootRoleNotExist.text() => {
             create_root_role(session).await?;
@@ -57,9 +53,7 @@ fn enable(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
 
 /// Adds the role `root`, and grants it to the user `root`. As with etcdctl, that fails if the role exists.
 async fn create_root_role(session: &mut Session) -> Result<(), CommandError> {
-    let role = pb::AuthRoleAddRequest {
-        name: ROOT.to_owned(),
-    };
+    let role = pb::AuthRoleAddRequest { name: ROOT.to_owned() };
     let adding = session.change(async |client| client.auth().role_add(client.request(role)).await);
     adding.await.map_err(|failure| {
         format!(
@@ -67,22 +61,14 @@ async fn create_root_role(session: &mut Session) -> Result<(), CommandError> {
             failure.text
         )
     })?;
-    let grant = pb::AuthUserGrantRoleRequest {
-        user: ROOT.to_owned(),
-        role: ROOT.to_owned(),
-    };
-    session
-        .change(async |client| client.auth().user_grant_role(client.request(grant)).await)
-        .await?;
+    let grant = pb::AuthUserGrantRoleRequest { user: ROOT.to_owned(), role: ROOT.to_owned() };
+    session.change(async |client| client.auth().user_grant_role(client.request(grant)).await).await?;
     Ok(())
 }
 
 fn disable(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     change(arguments, async |client| {
-        client
-            .auth()
-            .auth_disable(client.request(pb::AuthDisableRequest {}))
-            .await
+        client.auth().auth_disable(client.request(pb::AuthDisableRequest {})).await
     })?;
     Ok(writeln!(output, "Authentication Disabled")?)
 }
@@ -90,19 +76,10 @@ fn disable(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandE
 fn status(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::new(arguments, output)?;
     let status = read(arguments, async |client| {
-        client
-            .auth()
-            .auth_status(client.request(pb::AuthStatusRequest {}))
-            .await
+        client.auth().auth_status(client.request(pb::AuthStatusRequest {})).await
     })?;
     let enabled = status.enabled.to_string();
     let revision = status.auth_revision.to_string();
-    let lines = [
-        format!("Authentication Status: {enabled}"),
-        format!("AuthRevision: {revision}"),
-    ];
-    printer.result(
-        lines,
-        &json::response(status.header, [("enabled", enabled), ("authRevision", revision)]),
-    )
+    let lines = [format!("Authentication Status: {enabled}"), format!("AuthRevision: {revision}")];
+    printer.result(lines, &json::response(status.header, [("enabled", enabled), ("authRevision", revision)]))
 }

@@ -51,12 +51,7 @@ fn run(action: DowngradeAction, arguments: &Arguments, output: &mut dyn Write) -
         action: action.into(),
         version: arguments.operands.first().cloned().unwrap_or_default(),
     };
-    let call = async |client: &Client| {
-        client
-            .maintenance()
-            .downgrade(client.request(request.clone()))
-            .await
-    };
+    let call = async |client: &Client| client.maintenance().downgrade(client.request(request.clone())).await;
     let response = match action {
         DowngradeAction::Validate => read(arguments, call)?,
         _ => change(arguments, call)?,
@@ -64,8 +59,5 @@ fn run(action: DowngradeAction, arguments: &Arguments, output: &mut dyn Write) -
     let word = action.as_str_name().to_lowercase();
     let version = &response.version;
     let json = json::response(response.header, [("version", json::string(version))]);
-    printer.result(
-        [format!("Downgrade {word} success, cluster version {version}")],
-        &json,
-    )
+    printer.result([format!("Downgrade {word} success, cluster version {version}")], &json)
 }

@@ -108,22 +108,13 @@ fn call_each<T>(
             let took = start.elapsed();
             EndpointResult { name, took, result }
         };
-        Ok(stream::iter(&targets.endpoints)
-            .map(call)
-            .buffered(concurrency)
-            .collect()
-            .await)
+        Ok(stream::iter(&targets.endpoints).map(call).buffered(concurrency).collect().await)
     })
 }
 
 fn health(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_table(arguments, output)?;
-    let results = call_each(
-        arguments,
-        &connection::access(arguments)?,
-        CONCURRENCY_MAX,
-        check_health,
-    )?;
+    let results = call_each(arguments, &connection::access(arguments)?, CONCURRENCY_MAX, check_health)?;
     let row = |endpoint: &EndpointResult<()>| {
         let error = endpoint.result.as_ref().err().map(|error| format!("{error:#}"));
         [
@@ -135,24 +126,16 @@ fn health(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     };
     let rows: Vec<_> = results.iter().map(row).collect();
     let object = |[name, is_healthy, took, error]: &[String; 4]| {
-        let fields = [
-            ("endpoint", json::string(name)),
-            ("health", is_healthy.clone()),
-            ("took", json::string(took)),
-        ];
-        json::full_object(
-            fields
-                .into_iter()
-                .chain(json::without_defaults([("error", json::string(error))])),
-        )
+        let fields =
+            [("endpoint", json::string(name)), ("health", is_healthy.clone()), ("took", json::string(took))];
+        json::full_object(fields.into_iter().chain(json::without_defaults([("error", json::string(error))])))
     };
     match printer.format {
         Format::Simple => {
             for [name, _, took, error] in &rows {
                 match error.is_empty() {
-                    true => printer.line(format!(
-                        "{name} is healthy: successfully committed proposal: took = {took}"
-                    ))?,
+                    true => printer
+                        .line(format!("{name} is healthy: successfully committed proposal: took = {took}"))?,
                     false => say(&format!(
                         "{} is unhealthy: failed to commit proposal: {error}\n",
                         printable(name)
@@ -160,17 +143,12 @@ fn health(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
                 }
             }
         }
-        _ => printer.rows(
-            HEALTH_TITLES,
-            &rows,
-            &json::array_or_null(rows.iter().map(object)),
-            |fields| {
-                for [name, is_healthy, took, error] in &rows {
-                    fields.quoted("Endpoint", name).plain("Health", is_healthy);
-                    fields.plain("Took", took).plain("Error", error).end_item();
-                }
-            },
-        )?,
+        _ => printer.rows(HEALTH_TITLES, &rows, &json::array_or_null(rows.iter().map(object)), |fields| {
+            for [name, is_healthy, took, error] in &rows {
+                fields.quoted("Endpoint", name).plain("Health", is_healthy);
+                fields.plain("Took", took).plain("Error", error).end_item();
+            }
+        })?,
     }
     match results.iter().all(|endpoint| endpoint.result.is_ok()) {
         true => Ok(()),
@@ -180,14 +158,8 @@ fn health(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
 
 /// Makes etcdctl's checks: a linearizable read, and the list of alarms.
 async fn check_health(session: &mut Session) -> anyhow::Result<()> {
-    let request = pb::RangeRequest {
-        key: "health".into(),
-        ..pb::RangeRequest::default()
-    };
-    match session
-        .read(async |client| client.kv().range(client.request(request.clone())).await)
-        .await
-    {
+    let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };
+    match session.read(async |client| client.kv().range(client.request(request.clone())).await).await {
         // A member checks the permission only after it has reached a quorum.
         Err(failure) if failure.status.code() != Code::PermissionDenied => return Err(failure.into()),
         _ => {}
@@ -204,29 +176,17 @@ async fn check_health(session: &mut Session) -> anyhow::Result<()> {
 
 fn status(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_table(arguments, output)?;
-    let results = call_each(
-        arguments,
-        &connection::access(arguments)?,
-        CONCURRENCY_MAX,
-        async |session| {
-            let asking = session.read(async |client| {
-                client
-                    .maintenance()
-                    .status(client.request(pb::StatusRequest {}))
-                    .await
-            });
-            Ok(asking.await?)
-        },
-    )?;
+    let results = call_each(arguments, &connection::access(arguments)?, CONCURRENCY_MAX, async |session| {
+        let asking = session
+            .read(async |client| client.maintenance().status(client.request(pb::StatusRequest {})).await);
+        Ok(asking.await?)
+    })?;
     let mut rows = Vec::new();
     let mut objects = Vec::new();
     let statuses = responses("status", &results);
     for &(name, status) in &statuses {
         rows.push(status_row(name, status));
-        objects.push(json::object([
-            ("Endpoint", json::string(name)),
-            ("Status", status_json(status)),
-        ]));
+        objects.push(json::object([("Endpoint", json::string(name)), ("Status", status_json(status))]));
     }
     printer.rows(STATUS_TITLES, &rows, &json::array_or_null(objects), |fields| {
         for (name, status) in statuses {
@@ -303,40 +263,24 @@ fn status_json(status: &pb::StatusResponse) -> String {
         ("isLearner", status.is_learner.to_string()),
         ("storageVersion", json::string(&status.storage_version)),
         ("dbSizeQuota", status.db_size_quota.to_string()),
-        (
-            "downgradeInfo",
-            status.downgrade_info.as_ref().map(downgrade).unwrap_or_default(),
-        ),
+        ("downgradeInfo", status.downgrade_info.as_ref().map(downgrade).unwrap_or_default()),
     ];
     json::response(status.header, fields)
 }
 
 fn hash(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_table(arguments, output)?;
-    let request = pb::HashKvRequest {
-        revision: arguments.required("rev", quantity::integer)?,
-    };
-    let results = call_each(
-        arguments,
-        &access_for_long_calls(arguments)?,
-        1,
-        async |session| {
-            let client = &session.client;
-            let response = client.maintenance().hash_kv(client.request(request)).await;
-            Ok(response
-                .map_err(|status| anyhow!(session.failure(&status)))?
-                .into_inner())
-        },
-    )?;
+    let request = pb::HashKvRequest { revision: arguments.required("rev", quantity::integer)? };
+    let results = call_each(arguments, &access_for_long_calls(arguments)?, 1, async |session| {
+        let client = &session.client;
+        let response = client.maintenance().hash_kv(client.request(request)).await;
+        Ok(response.map_err(|status| anyhow!(session.failure(&status)))?.into_inner())
+    })?;
     let mut rows = Vec::new();
     let mut objects = Vec::new();
     let hashes = responses("hash", &results);
     for &(name, response) in &hashes {
-        rows.push([
-            name.to_owned(),
-            response.hash.to_string(),
-            response.hash_revision.to_string(),
-        ]);
+        rows.push([name.to_owned(), response.hash.to_string(), response.hash_revision.to_string()]);
         let fields = [
             ("hash", response.hash.to_string()),
             ("compact_revision", response.compact_revision.to_string()),
@@ -350,10 +294,7 @@ fn hash(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErro
     printer.rows(HASH_TITLES, &rows, &json::array_or_null(objects), |fields| {
         for (name, response) in hashes {
             fields.header(response.header).quoted("Endpoint", name);
-            fields
-                .plain("Hash", response.hash)
-                .plain("HashRevision", response.hash_revision)
-                .end_item();
+            fields.plain("Hash", response.hash).plain("HashRevision", response.hash_revision).end_item();
         }
     })?;
     match rows.len() == results.len() {
@@ -369,10 +310,9 @@ fn responses<'a, T>(subject: &str, called: &'a [EndpointResult<T>]) -> Vec<(&'a 
     for EndpointResult { name, result, .. } in called {
         match result {
             Ok(response) => responses.push((name.as_str(), response)),
-            Err(cause) => say(&format!(
-                "Failed to get the {subject} of endpoint {} ({cause:#})\n",
-                printable(name)
-            )),
+            Err(cause) => {
+                say(&format!("Failed to get the {subject} of endpoint {} ({cause:#})\n", printable(name)))
+            }
         }
     }
     responses

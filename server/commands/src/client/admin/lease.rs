@@ -31,11 +31,8 @@ const TTL_SECONDS_MAX: u64 = 9_000_000_000;
 const RENEWALS_PER_TTL: u32 = 3;
 
 /// The start of the declaration of a command that takes a lease's id.
-const OF_LEASE: Command = Command {
-    synopsis: "ID [flags]",
-    takes: Takes::Operands(&["lease"]),
-    ..WITH_FIELDS
-};
+const OF_LEASE: Command =
+    Command { synopsis: "ID [flags]", takes: Takes::Operands(&["lease"]), ..WITH_FIELDS };
 
 #[rustfmt::skip]
 pub const GROUP: Command = Command {
@@ -75,24 +72,14 @@ pub const GROUP: Command = Command {
 
 fn grant(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_fields(arguments, output)?;
-    let ttl = operand(arguments, "a whole number of seconds, such as 60", |word| {
-        word.parse().ok()
-    })?;
+    let ttl = operand(arguments, "a whole number of seconds, such as 60", |word| word.parse().ok())?;
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
-    let lease = change(arguments, async |client| {
-        client.lease().lease_grant(client.request(request)).await
-    })?;
-    let fields = [
-        ("ID", lease.id.to_string()),
-        ("TTL", lease.ttl.to_string()),
-        ("Error", json::string(&lease.error)),
-    ];
+    let lease = change(arguments, async |client| client.lease().lease_grant(client.request(request)).await)?;
+    let fields =
+        [("ID", lease.id.to_string()), ("TTL", lease.ttl.to_string()), ("Error", json::string(&lease.error))];
     let line = format!("lease {} granted with TTL({}s)", lease_id(lease.id), lease.ttl);
     printer.result_with_fields([line], &flat_json(lease.header, fields), |fields| {
-        fields
-            .header(lease.header)
-            .lease(lease.id)
-            .plain("TTL", lease.ttl);
+        fields.header(lease.header).lease(lease.id).plain("TTL", lease.ttl);
     })
 }
 
@@ -100,44 +87,32 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     let mut printer = Printer::with_fields(arguments, output)?;
     let id = id(arguments)?;
     let request = pb::LeaseRevokeRequest { id };
-    let response = change(arguments, async |client| {
-        client.lease().lease_revoke(client.request(request)).await
-    })?;
+    let response =
+        change(arguments, async |client| client.lease().lease_revoke(client.request(request)).await)?;
     printer.confirmation(format!("lease {} revoked", lease_id(id)), response.header)
 }
 
 fn time_to_live(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_fields(arguments, output)?;
-    let request = pb::LeaseTimeToLiveRequest {
-        id: id(arguments)?,
-        keys: arguments.is_set("keys")?,
-    };
-    let lease = read(arguments, async |client| {
-        client.lease().lease_time_to_live(client.request(request)).await
-    })?;
+    let request = pb::LeaseTimeToLiveRequest { id: id(arguments)?, keys: arguments.is_set("keys")? };
+    let lease =
+        read(arguments, async |client| client.lease().lease_time_to_live(client.request(request)).await)?;
     let id = lease_id(lease.id);
     let granted = lease.granted_ttl;
     let remaining = lease.ttl;
     let times = format!("lease {id} granted with TTL({granted}s), remaining({remaining}s)");
     let line = match (granted, remaining) {
         (0, -1) => format!("lease {id} already expired").into_bytes(),
-        _ if request.keys => [
-            times.as_bytes(),
-            b", attached keys([",
-            &lease.keys.join(&b' '),
-            b"])",
-        ]
-        .concat(),
+        _ if request.keys => {
+            [times.as_bytes(), b", attached keys([", &lease.keys.join(&b' '), b"])"].concat()
+        }
         _ => times.into_bytes(),
     };
     let fields = [
         ("id", lease.id.to_string()),
         ("ttl", remaining.to_string()),
         ("granted-ttl", granted.to_string()),
-        (
-            "keys",
-            json::array_or_null(lease.keys.iter().map(|key| json::base64(key))),
-        ),
+        ("keys", json::array_or_null(lease.keys.iter().map(|key| json::base64(key)))),
     ];
     printer.result_with_fields([line], &flat_json(lease.header, fields), |fields| {
         fields.header(lease.header).lease(lease.id);
@@ -151,15 +126,10 @@ fn time_to_live(arguments: &Arguments, output: &mut dyn Write) -> Result<(), Com
 fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_fields(arguments, output)?;
     let list = read(arguments, async |client| {
-        client
-            .lease()
-            .lease_leases(client.request(pb::LeaseLeasesRequest {}))
-            .await
+        client.lease().lease_leases(client.request(pb::LeaseLeasesRequest {})).await
     })?;
     let ids = || list.leases.iter().map(|lease| lease.id);
-    let lines = [format!("found {} leases", list.leases.len())]
-        .into_iter()
-        .chain(ids().map(lease_id));
+    let lines = [format!("found {} leases", list.leases.len())].into_iter().chain(ids().map(lease_id));
     let leases = json::array(ids().map(|id| json::full_object([("id", id.to_string())])));
     printer.result_with_fields(lines, &flat_json(list.header, [("leases", leases)]), |fields| {
         fields.header(list.header);
@@ -180,10 +150,7 @@ fn keep_alive(arguments: &Arguments, output: &mut dyn Write) -> Result<(), Comma
             let line = format!("lease {} keepalived with TTL({})", lease_id(lease.id), lease.ttl);
             let fields = [("ID", lease.id.to_string()), ("TTL", lease.ttl.to_string())];
             printer.result_with_fields([line], &flat_json(lease.header, fields), |fields| {
-                fields
-                    .header(lease.header)
-                    .lease(lease.id)
-                    .plain("TTL", lease.ttl);
+                fields.header(lease.header).lease(lease.id).plain("TTL", lease.ttl);
             })?;
             if is_once {
                 return Ok(());
@@ -244,14 +211,9 @@ async fn renew_in_time(
 /// Sends one renewal on a new stream. The response has no TTL if the lease has ended.
 async fn renew(client: &Client, id: i64) -> Result<Response<pb::LeaseKeepAliveResponse>, Status> {
     let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]).chain(stream::pending());
-    let responses = client
-        .lease()
-        .lease_keep_alive(requiring_leader(client.request(requests)))
-        .await?;
+    let responses = client.lease().lease_keep_alive(requiring_leader(client.request(requests))).await?;
     let response = responses.into_inner().message().await?;
-    response
-        .map(Response::new)
-        .ok_or_else(|| Status::unavailable("the member has ended the stream"))
+    response.map(Response::new).ok_or_else(|| Status::unavailable("the member has ended the stream"))
 }
 
 fn id(arguments: &Arguments) -> Result<i64, CommandError> {
@@ -263,9 +225,5 @@ fn id(arguments: &Arguments) -> Result<i64, CommandError> {
 /// Returns one JSON object with the fields of `header`, followed by `fields`. etcdctl prints the responses
 /// about leases in that form.
 fn flat_json(header: Option<pb::ResponseHeader>, fields: impl IntoIterator<Item = Field<'static>>) -> String {
-    json::full_object(
-        json::header_fields(&header.unwrap_or_default())
-            .into_iter()
-            .chain(fields),
-    )
+    json::full_object(json::header_fields(&header.unwrap_or_default()).into_iter().chain(fields))
 }

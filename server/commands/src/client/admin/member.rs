@@ -87,21 +87,14 @@ pub const GROUP: Command = Command {
 fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_table(arguments, output)?;
     let ids = Ids::of(arguments)?;
-    let request = pb::MemberListRequest {
-        linearizable: arguments.choice("consistency", &["l", "s"])? == "l",
-    };
-    let response = read(arguments, async |client| {
-        client.cluster().member_list(client.request(request)).await
-    })?;
+    let request =
+        pb::MemberListRequest { linearizable: arguments.choice("consistency", &["l", "s"])? == "l" };
+    let response =
+        read(arguments, async |client| client.cluster().member_list(client.request(request)).await)?;
     let row = |member: &pb::Member| {
         [
             format!("{:x}", member.id),
-            if member.name.is_empty() {
-                "unstarted"
-            } else {
-                "started"
-            }
-            .to_owned(),
+            if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
             member.name.clone(),
             member.peer_ur_ls.join(","),
             member.client_ur_ls.join(","),
@@ -109,17 +102,12 @@ fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErro
         ]
     };
     let json = ids.response(response.header, None, &response.members);
-    printer.rows(
-        TITLES,
-        &response.members.iter().map(row).collect::<Vec<_>>(),
-        &json,
-        |fields| {
-            fields.header(response.header);
-            for member in &response.members {
-                add_fields(member, fields);
-            }
-        },
-    )
+    printer.rows(TITLES, &response.members.iter().map(row).collect::<Vec<_>>(), &json, |fields| {
+        fields.header(response.header);
+        for member in &response.members {
+            add_fields(member, fields);
+        }
+    })
 }
 
 fn add_fields(member: &pb::Member, fields: &mut Fields) {
@@ -138,30 +126,18 @@ fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let ids = Ids::of(arguments)?;
     let name = &arguments.operands[0];
     let urls = peer_urls(arguments)?;
-    let request = pb::MemberAddRequest {
-        peer_ur_ls: urls.clone(),
-        is_learner: arguments.is_set("learner")?,
-    };
-    let response = change(arguments, async |client| {
-        client.cluster().member_add(client.request(request)).await
-    })?;
+    let request = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: arguments.is_set("learner")? };
+    let response =
+        change(arguments, async |client| client.cluster().member_add(client.request(request)).await)?;
     let new_member = response.member.unwrap_or_default();
     if printer.format == Format::Json {
         return printer.line(ids.response(response.header, Some(&new_member), &response.members));
     }
-    let action = if new_member.is_learner {
-        "added as learner to"
-    } else {
-        "added to"
-    };
+    let action = if new_member.is_learner { "added as learner to" } else { "added to" };
     printer.line(outcome(new_member.id, action, response.header))?;
     printer.line("")?;
     let cluster = response.members.iter().flat_map(|member| {
-        let name = if member.id == new_member.id {
-            name
-        } else {
-            &member.name
-        };
+        let name = if member.id == new_member.id { name } else { &member.name };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
     [
@@ -227,17 +203,12 @@ fn promote(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandE
 }
 
 fn peer_urls(arguments: &Arguments) -> Result<Vec<String>, CommandError> {
-    arguments.required("peer-urls", |urls| {
-        anyhow::Ok(urls.split(',').map(str::to_owned).collect())
-    })
+    arguments.required("peer-urls", |urls| anyhow::Ok(urls.split(',').map(str::to_owned).collect()))
 }
 
 /// Returns the line that reports the change of the member `id`.
 fn outcome(id: u64, action: &str, header: Option<pb::ResponseHeader>) -> String {
-    format!(
-        "Member {id:16x} {action} cluster {:16x}",
-        header.unwrap_or_default().cluster_id
-    )
+    format!("Member {id:16x} {action} cluster {:16x}", header.unwrap_or_default().cluster_id)
 }
 
 /// How JSON shows the ids of members and clusters.
@@ -249,11 +220,7 @@ enum Ids {
 
 impl Ids {
     fn of(arguments: &Arguments) -> Result<Self, CommandError> {
-        Ok(if arguments.is_set("hex")? {
-            Self::Hexadecimal
-        } else {
-            Self::Numbers
-        })
+        Ok(if arguments.is_set("hex")? { Self::Hexadecimal } else { Self::Numbers })
     }
 
     fn id(self, id: u64) -> String {
@@ -290,16 +257,8 @@ impl Ids {
         ]);
         json::object([
             ("header", header),
-            (
-                "member",
-                new_member
-                    .map(|new_member| self.member(new_member))
-                    .unwrap_or_default(),
-            ),
-            (
-                "members",
-                json::array(members.iter().map(|member| self.member(member))),
-            ),
+            ("member", new_member.map(|new_member| self.member(new_member)).unwrap_or_default()),
+            ("members", json::array(members.iter().map(|member| self.member(member)))),
         ])
     }
 }

@@ -51,16 +51,10 @@ const PLAIN: Command = Command {
 };
 
 /// As [`PLAIN`], for a command that etcdctl also prints as fields.
-const WITH_FIELDS: Command = Command {
-    flags: &[FIELDS_OUTPUT, connection::FLAGS],
-    ..PLAIN
-};
+const WITH_FIELDS: Command = Command { flags: &[FIELDS_OUTPUT, connection::FLAGS], ..PLAIN };
 
 /// The start of the declaration of a group.
-const GROUP: Command = Command {
-    synopsis: "COMMAND [flags]",
-    ..Command::GROUP
-};
+const GROUP: Command = Command { synopsis: "COMMAND [flags]", ..Command::GROUP };
 
 /// Runs `work` to its end.
 fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {

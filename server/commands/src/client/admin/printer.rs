@@ -73,9 +73,7 @@ impl<'a> Printer<'a> {
     /// Writes `text` and a line break, in any format.
     pub(super) fn line(&mut self, text: impl AsRef<[u8]>) -> Written {
         match self.is_terminal {
-            true => self
-                .output
-                .write_all(for_terminal(text.as_ref(), &['\t']).as_bytes())?,
+            true => self.output.write_all(for_terminal(text.as_ref(), &['\t']).as_bytes())?,
             false => self.output.write_all(text.as_ref())?,
         }
         Ok(writeln!(self.output)?)

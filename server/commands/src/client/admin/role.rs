@@ -20,11 +20,8 @@ use crate::common::render::json;
 use crate::common::session::Session;
 
 /// The start of the declaration of a command that takes a role's name.
-const OF_ROLE: Command = Command {
-    synopsis: "ROLE [flags]",
-    takes: Takes::Operands(&["role"]),
-    ..WITH_FIELDS
-};
+const OF_ROLE: Command =
+    Command { synopsis: "ROLE [flags]", takes: Takes::Operands(&["role"]), ..WITH_FIELDS };
 
 const PERMISSION_FLAGS: &[&[Flag]] = &[&[PREFIX, FROM_KEY], FIELDS_OUTPUT, connection::FLAGS];
 
@@ -64,9 +61,7 @@ fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let mut printer = Printer::with_fields(arguments, output)?;
     let name = &arguments.operands[0];
     let request = pb::AuthRoleAddRequest { name: name.clone() };
-    let response = change(arguments, async |client| {
-        client.auth().role_add(client.request(request)).await
-    })?;
+    let response = change(arguments, async |client| client.auth().role_add(client.request(request)).await)?;
     printer.confirmation(format!("Role {name} created"), response.header)
 }
 
@@ -74,19 +69,15 @@ fn delete(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     let mut printer = Printer::with_fields(arguments, output)?;
     let name = &arguments.operands[0];
     let request = pb::AuthRoleDeleteRequest { role: name.clone() };
-    let response = change(arguments, async |client| {
-        client.auth().role_delete(client.request(request)).await
-    })?;
+    let response =
+        change(arguments, async |client| client.auth().role_delete(client.request(request)).await)?;
     printer.confirmation(format!("Role {name} deleted"), response.header)
 }
 
 fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_fields(arguments, output)?;
     let list = read(arguments, async |client| {
-        client
-            .auth()
-            .role_list(client.request(pb::AuthRoleListRequest {}))
-            .await
+        client.auth().role_list(client.request(pb::AuthRoleListRequest {})).await
     })?;
     let json = json::response(list.header, [("roles", json::strings(&list.roles))]);
     printer.result_with_fields(&list.roles, &json, |fields| {
@@ -96,9 +87,7 @@ fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErro
 
 fn get(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::with_fields(arguments, output)?;
-    with_session(arguments, async |session| {
-        show(session, &arguments.operands[0], &mut printer).await
-    })
+    with_session(arguments, async |session| show(session, &arguments.operands[0], &mut printer).await)
 }
 
 /// Reads the permissions of the role `name`, and prints them.
@@ -107,12 +96,9 @@ pub(super) async fn show(
     name: &str,
     printer: &mut Printer<'_>,
 ) -> Result<(), CommandError> {
-    let request = pb::AuthRoleGetRequest {
-        role: name.to_owned(),
-    };
-    let role = session
-        .read(async |client| client.auth().role_get(client.request(request.clone())).await)
-        .await?;
+    let request = pb::AuthRoleGetRequest { role: name.to_owned() };
+    let role =
+        session.read(async |client| client.auth().role_get(client.request(request.clone())).await).await?;
     let mut lines = vec![format!("Role {name}").into_bytes()];
     for (heading, kind) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
         lines.push(heading.into());
@@ -136,13 +122,8 @@ pub(super) async fn show(
         fields.header(role.header);
         for permission in &role.perm {
             // etcdctl puts a second space before the type.
-            fields.plain(
-                "PermType",
-                format_args!(" {}", permission.perm_type().as_str_name()),
-            );
-            fields
-                .quoted("Key", &permission.key)
-                .quoted("RangeEnd", &permission.range_end);
+            fields.plain("PermType", format_args!(" {}", permission.perm_type().as_str_name()));
+            fields.quoted("Key", &permission.key).quoted("RangeEnd", &permission.range_end);
         }
     })
 }
@@ -172,15 +153,10 @@ fn grant(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
     let KeyRange { key, range_end } = range(arguments, 2)?;
     let request = pb::AuthRoleGrantPermissionRequest {
         name: name.clone(),
-        perm: Some(Permission {
-            perm_type: kind.into(),
-            key,
-            range_end,
-        }),
+        perm: Some(Permission { perm_type: kind.into(), key, range_end }),
     };
-    let response = change(arguments, async |client| {
-        client.auth().role_grant_permission(client.request(request)).await
-    })?;
+    let response =
+        change(arguments, async |client| client.auth().role_grant_permission(client.request(request)).await)?;
     printer.confirmation(format!("Role {name} updated"), response.header)
 }
 
@@ -193,19 +169,10 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
         true => [b"key ", typed].concat(),
         false => [&b"range "[..], &interval(typed, &range_end)].concat(),
     };
-    let line = [
-        &b"Permission of "[..],
-        &subject,
-        b" is revoked from role ",
-        role.as_bytes(),
-    ]
-    .concat();
+    let line = [&b"Permission of "[..], &subject, b" is revoked from role ", role.as_bytes()].concat();
     let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
     let response = change(arguments, async |client| {
-        client
-            .auth()
-            .role_revoke_permission(client.request(request))
-            .await
+        client.auth().role_revoke_permission(client.request(request)).await
     })?;
     printer.confirmation(line, response.header)
 }
@@ -213,17 +180,10 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
 /// Reads `KEY [RANGE_END]` from the operands that begin at `first`, with `--prefix` and `--from-key`.
 fn range(arguments: &Arguments, first: usize) -> Result<KeyRange, CommandError> {
     let operands = arguments.operand_bytes().split_off(first);
-    let range = KeyRange::new(
-        operands,
-        arguments.is_set("prefix")?,
-        arguments.is_set("from-key")?,
-    )?;
+    let range = KeyRange::new(operands, arguments.is_set("prefix")?, arguments.is_set("from-key")?)?;
     // A permission has no empty key. etcdctl makes it the smallest key, and drops RANGE_END.
     Ok(match range.key.is_empty() {
-        true => KeyRange {
-            key: ZERO,
-            range_end: Bytes::new(),
-        },
+        true => KeyRange { key: ZERO, range_end: Bytes::new() },
         false => range,
     })
 }

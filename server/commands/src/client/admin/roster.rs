@@ -80,17 +80,11 @@ pub(super) fn is_id_of(member: &Member, word: &str) -> bool {
 
 /// Returns a client of `member`, if it responds within `limit` at one of its client URLs or at an endpoint.
 pub(super) async fn reach(session: &Session, member: &Member, limit: Duration) -> Option<Client> {
-    let own: Vec<_> = (member.client_ur_ls.iter())
-        .filter_map(|url| Url::parse(url).ok())
-        .collect();
+    let own: Vec<_> = (member.client_ur_ls.iter()).filter_map(|url| Url::parse(url).ok()).collect();
     let endpoints = (session.client.access.endpoints.iter()).filter(|url| !own.contains(url));
     let identify = async |url| {
         let client = session.client_of(url);
-        let status = within(
-            limit,
-            client.maintenance().status(client.request(StatusRequest {})),
-        )
-        .await;
+        let status = within(limit, client.maintenance().status(client.request(StatusRequest {}))).await;
         let id = status.map(|status| status.into_inner().header.unwrap_or_default().member_id);
         (client, id)
     };
@@ -109,10 +103,7 @@ pub(super) async fn reach(session: &Session, member: &Member, limit: Duration) -
 
 /// Whether `status` comes from a server that runs, but does not accept this client or is not trusted by it.
 fn is_refusal(status: &Status) -> bool {
-    is_about_user(status)
-        || ["certificate", "fatal alert"]
-            .iter()
-            .any(|words| cause(status).contains(words))
+    is_about_user(status) || ["certificate", "fatal alert"].iter().any(|words| cause(status).contains(words))
 }
 
 /// Returns whether the session's member is in contact with `member`. Returns `None` if that is unknown,
@@ -131,10 +122,7 @@ async fn listens_for_peers(session: &Session, member: &Member, limit: Duration) 
     let accepts = async |url: Url| {
         let scheme = if url.is_tcp() { "http" } else { "unix" };
         let plain = Url::parse(&format!("{scheme}://{}", url.authority())).ok()?;
-        tokio::time::timeout(limit, dialer.clone().dial(plain))
-            .await
-            .ok()?
-            .ok()
+        tokio::time::timeout(limit, dialer.clone().dial(plain)).await.ok()?.ok()
     };
     let urls = member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok());
     let connections = futures::future::join_all(urls.map(accepts)).await;
@@ -153,25 +141,9 @@ mod tests {
             peer_ur_ls: vec![format!("http://host{id:x}:2380")],
             ..Member::default()
         };
-        let members = [
-            (0xdb1, "a"),
-            (2, "db1"),
-            (3, "db2"),
-            (4, ""),
-            (5, "twin"),
-            (6, "twin"),
-            (7, "7"),
-        ];
-        let roster = Roster(MemberListResponse {
-            header: None,
-            members: members.map(member).into(),
-        });
-        let find = |word| {
-            roster
-                .find(word)
-                .map(|member| member.id)
-                .map_err(|error| error.to_string())
-        };
+        let members = [(0xdb1, "a"), (2, "db1"), (3, "db2"), (4, ""), (5, "twin"), (6, "twin"), (7, "7")];
+        let roster = Roster(MemberListResponse { header: None, members: members.map(member).into() });
+        let find = |word| roster.find(word).map(|member| member.id).map_err(|error| error.to_string());
         for (word, id) in [
             ("a", 0xdb1),
             ("0000000000000db1", 0xdb1),

@@ -37,11 +37,7 @@ pub const COMPACT: Command = Command {
 };
 
 /// etcdctl's full name for [`COMPACT`].
-pub const COMPACTION: Command = Command {
-    name: "compaction",
-    summary: "",
-    ..COMPACT
-};
+pub const COMPACTION: Command = Command { name: "compaction", summary: "", ..COMPACT };
 
 #[rustfmt::skip]
 pub const DEFRAG: Command = Command {
@@ -69,9 +65,8 @@ fn compact(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandE
         };
         let request = pb::CompactionRequest { revision, physical };
         let limit = if physical { Duration::MAX } else { access.timeout };
-        let compacting = session.change_within(limit, async |client| {
-            client.kv().compact(client.request(request)).await
-        });
+        let compacting =
+            session.change_within(limit, async |client| client.kv().compact(client.request(request)).await);
         match compacting.await {
             Ok(_) => Ok(revision),
             Err(failure) if given.is_none() && failure.status.message() == ClientError::Compacted.text() => {
@@ -85,11 +80,7 @@ fn compact(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandE
 
 /// Returns the revision of a linearizable read, so that a member that lags leaves no history behind.
 async fn current_revision(session: &mut Session) -> Result<i64, CommandError> {
-    let request = pb::RangeRequest {
-        key: ZERO,
-        count_only: true,
-        ..pb::RangeRequest::default()
-    };
+    let request = pb::RangeRequest { key: ZERO, count_only: true, ..pb::RangeRequest::default() };
     let reading = session.read(async |client| client.kv().range(client.request(request.clone())).await);
     Ok(reading.await?.header.unwrap_or_default().revision)
 }
@@ -114,20 +105,12 @@ fn defragment(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandErr
             let start = Instant::now();
             let outcome = defragment_one(&targets, endpoint).await;
             let took = go_duration(start.elapsed());
-            let Err(DefragmentFailure {
-                error,
-                may_be_running,
-            }) = outcome
-            else {
-                print(&format!(
-                    "Finished defragmenting etcd member[{name}]. took {took}\n"
-                ))?;
+            let Err(DefragmentFailure { error, may_be_running }) = outcome else {
+                print(&format!("Finished defragmenting etcd member[{name}]. took {took}\n"))?;
                 continue;
             };
             let cause = cause_at(endpoint, &error);
-            say(&format!(
-                "Failed to defragment etcd member[{name}]. took {took}. ({cause})\n"
-            ));
+            say(&format!("Failed to defragment etcd member[{name}]. took {took}. ({cause})\n"));
             if may_be_running && number < count {
                 return Err(format!(
                     "stopped before the other members, because {name} may still be defragmenting"
@@ -149,15 +132,10 @@ struct DefragmentFailure {
 
 async fn defragment_one(targets: &Targets, endpoint: &NamedEndpoint) -> Result<(), DefragmentFailure> {
     let _spinner = progress::spinner("defragmenting");
-    let mut session = targets.open(endpoint).await.map_err(|error| DefragmentFailure {
-        error,
-        may_be_running: false,
-    })?;
+    let mut session =
+        targets.open(endpoint).await.map_err(|error| DefragmentFailure { error, may_be_running: false })?;
     let defragmenting = session.change_within(Duration::MAX, async |client| {
-        client
-            .maintenance()
-            .defragment(client.request(pb::DefragmentRequest {}))
-            .await
+        client.maintenance().defragment(client.request(pb::DefragmentRequest {})).await
     });
     match defragmenting.await {
         Ok(_) => Ok(()),

@@ -24,11 +24,8 @@ pub(super) struct Targets {
 impl Targets {
     /// Reads [`CLUSTER`], and with that flag the member list.
     pub(super) async fn of(arguments: &Arguments, access: &Access) -> Result<Self, CommandError> {
-        let mut targets = Self {
-            endpoints: Vec::new(),
-            skipped: Vec::new(),
-            dialer: Dialer::for_grpc(access)?,
-        };
+        let mut targets =
+            Self { endpoints: Vec::new(), skipped: Vec::new(), dialer: Dialer::for_grpc(access)? };
         if !arguments.is_set("cluster")? {
             targets.endpoints = connection::named_endpoints(arguments, access)?;
             return Ok(targets);
@@ -55,9 +52,5 @@ impl Targets {
 /// endpoint itself.
 pub(super) fn cause_at(endpoint: &NamedEndpoint, error: &anyhow::Error) -> String {
     let message = format!("{error:#}");
-    printable(
-        message
-            .strip_prefix(&format!("{}: ", endpoint.url))
-            .unwrap_or(&message),
-    )
+    printable(message.strip_prefix(&format!("{}: ", endpoint.url)).unwrap_or(&message))
 }

@@ -23,18 +23,12 @@ use kelson_member::base::secret::BOM;
 const INTERACTIVE: Flag = Flag::switch("interactive", "true", "Ask for the password twice. With =false, read one line of standard input.");
 
 /// The start of the declaration of a command that takes a user's name.
-const OF_USER: Command = Command {
-    synopsis: "USER [flags]",
-    takes: Takes::Operands(&["user"]),
-    ..WITH_FIELDS
-};
+const OF_USER: Command =
+    Command { synopsis: "USER [flags]", takes: Takes::Operands(&["user"]), ..WITH_FIELDS };
 
 /// The start of the declaration of a command that takes the names of a user and of a role.
-const OF_USER_AND_ROLE: Command = Command {
-    synopsis: "USER ROLE [flags]",
-    takes: Takes::Operands(&["user", "role"]),
-    ..WITH_FIELDS
-};
+const OF_USER_AND_ROLE: Command =
+    Command { synopsis: "USER ROLE [flags]", takes: Takes::Operands(&["user", "role"]), ..WITH_FIELDS };
 
 #[rustfmt::skip]
 pub const GROUP: Command = Command {
@@ -84,9 +78,7 @@ fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let no_password = arguments.is_set("no-password")?;
     let (name, password) = match (arguments.supplied("new-user-password"), word.split_once(':')) {
         (Some(password), _) if no_password && !password.is_empty() => {
-            return Err(CommandError::syntax(
-                "--no-password and --new-user-password exclude each other",
-            ));
+            return Err(CommandError::syntax("--no-password and --new-user-password exclude each other"));
         }
         _ if no_password => (word, String::new()),
         (Some(password), _) => (word, password.to_owned()),
@@ -104,9 +96,7 @@ fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         options: Some(UserAddOptions { no_password }),
         ..pb::AuthUserAddRequest::default()
     };
-    let response = change(arguments, async |client| {
-        client.auth().user_add(client.request(request)).await
-    })?;
+    let response = change(arguments, async |client| client.auth().user_add(client.request(request)).await)?;
     printer.confirmation(format!("User {name} created"), response.header)
 }
 
@@ -117,9 +107,8 @@ fn change_password(arguments: &Arguments, output: &mut dyn Write) -> Result<(), 
         password: new_password(arguments)?,
         ..pb::AuthUserChangePasswordRequest::default()
     };
-    let response = change(arguments, async |client| {
-        client.auth().user_change_password(client.request(request)).await
-    })?;
+    let response =
+        change(arguments, async |client| client.auth().user_change_password(client.request(request)).await)?;
     printer.confirmation("Password updated", response.header)
 }
 
@@ -151,9 +140,8 @@ fn delete(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     let mut printer = Printer::with_fields(arguments, output)?;
     let name = &arguments.operands[0];
     let request = pb::AuthUserDeleteRequest { name: name.clone() };
-    let response = change(arguments, async |client| {
-        client.auth().user_delete(client.request(request)).await
-    })?;
+    let response =
+        change(arguments, async |client| client.auth().user_delete(client.request(request)).await)?;
     printer.confirmation(format!("User {name} deleted"), response.header)
 }
 
@@ -186,15 +174,9 @@ fn get(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
 fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::new(arguments, output)?;
     let list = read(arguments, async |client| {
-        client
-            .auth()
-            .user_list(client.request(pb::AuthUserListRequest {}))
-            .await
+        client.auth().user_list(client.request(pb::AuthUserListRequest {})).await
     })?;
-    printer.result(
-        &list.users,
-        &json::response(list.header, [("users", json::strings(&list.users))]),
-    )
+    printer.result(&list.users, &json::response(list.header, [("users", json::strings(&list.users))]))
 }
 
 fn grant_role(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
@@ -203,9 +185,8 @@ fn grant_role(arguments: &Arguments, output: &mut dyn Write) -> Result<(), Comma
     let role = arguments.operands[1].clone();
     let line = format!("Role {role} is granted to user {user}");
     let request = pb::AuthUserGrantRoleRequest { user, role };
-    let response = change(arguments, async |client| {
-        client.auth().user_grant_role(client.request(request)).await
-    })?;
+    let response =
+        change(arguments, async |client| client.auth().user_grant_role(client.request(request)).await)?;
     printer.confirmation(line, response.header)
 }
 
@@ -215,8 +196,7 @@ fn revoke_role(arguments: &Arguments, output: &mut dyn Write) -> Result<(), Comm
     let role = arguments.operands[1].clone();
     let line = format!("Role {role} is revoked from user {name}");
     let request = pb::AuthUserRevokeRoleRequest { name, role };
-    let response = change(arguments, async |client| {
-        client.auth().user_revoke_role(client.request(request)).await
-    })?;
+    let response =
+        change(arguments, async |client| client.auth().user_revoke_role(client.request(request)).await)?;
     printer.confirmation(line, response.header)
 }

@@ -56,9 +56,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let mut printer = Printer::new(arguments, output)?;
     printer.omits_keys = arguments.is_set("print-value-only")?;
     if printer.omits_keys && printer.format != Format::Simple {
-        return Err(CommandError::syntax(
-            "--print-value-only needs --write-out=simple",
-        ));
+        return Err(CommandError::syntax("--print-value-only needs --write-out=simple"));
     }
     let access = connection::access(arguments)?;
     Runtime::new()?.block_on(async { list(Session::open(&access).await?, request, &mut printer).await })
@@ -69,9 +67,7 @@ fn request(arguments: &Arguments) -> Result<RangeRequest, CommandError> {
     let keys_only = arguments.is_set("keys-only")?;
     let count_only = arguments.is_set("count-only")?;
     if keys_only && count_only {
-        return Err(CommandError::syntax(
-            "--keys-only and --count-only exclude each other",
-        ));
+        return Err(CommandError::syntax("--keys-only and --count-only exclude each other"));
     }
     let order = arguments.typed("order", |text| match text.to_uppercase().as_str() {
         "" => Ok(SortOrder::None),
@@ -111,11 +107,7 @@ async fn list(
     let is_paged = !request.count_only
         && request.sort_target() == SortTarget::Key
         && request.sort_order() != SortOrder::Descend;
-    let mut keys_left = if request.limit == 0 {
-        i64::MAX
-    } else {
-        request.limit
-    };
+    let mut keys_left = if request.limit == 0 { i64::MAX } else { request.limit };
     let mut page_keys = PAGE_KEYS_FIRST;
     let mut count = None;
     loop {
@@ -123,11 +115,7 @@ async fn list(
             request.limit = page_keys.min(keys_left);
         }
         let can_shrink = is_paged && request.limit > 1 && !request.range_end.is_empty();
-        let bytes_max = if can_shrink {
-            PAGE_BYTES_MAX
-        } else {
-            RESPONSE_BYTES_MAX
-        };
+        let bytes_max = if can_shrink { PAGE_BYTES_MAX } else { RESPONSE_BYTES_MAX };
         let range = async |client: &Client| {
             let mut kv = client.kv().max_decoding_message_size(bytes_max);
             kv.range(client.request(request.clone())).await

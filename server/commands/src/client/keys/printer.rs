@@ -104,10 +104,9 @@ impl<'a> Printer<'a> {
         let header = header.copied().unwrap_or_default();
         match self.format {
             Format::Simple => {}
-            Format::Protobuf => self.encoded(&RangeResponse {
-                header: Some(header),
-                ..RangeResponse::default()
-            })?,
+            Format::Protobuf => {
+                self.encoded(&RangeResponse { header: Some(header), ..RangeResponse::default() })?
+            }
             Format::Json => write!(self.output, r#"{{"header":{}"#, json::header(&header))?,
             Format::Fields => {
                 for line in &Fields::new(self.is_hex).header(Some(header)).lines {
@@ -120,10 +119,9 @@ impl<'a> Printer<'a> {
 
     pub(super) fn page(&mut self, records: &[Bytes]) -> Written {
         match self.format {
-            Format::Protobuf => self.encoded(&RangeResponse {
-                kvs: records.to_vec(),
-                ..RangeResponse::default()
-            }),
+            Format::Protobuf => {
+                self.encoded(&RangeResponse { kvs: records.to_vec(), ..RangeResponse::default() })
+            }
             _ => self.records("kvs", "", records),
         }
     }
@@ -134,11 +132,9 @@ impl<'a> Printer<'a> {
         match self.format {
             Format::Simple if is_count_only => writeln!(self.output, "{count}")?,
             Format::Simple => {}
-            Format::Protobuf => self.encoded(&RangeResponse {
-                more: has_more,
-                count,
-                ..RangeResponse::default()
-            })?,
+            Format::Protobuf => {
+                self.encoded(&RangeResponse { more: has_more, count, ..RangeResponse::default() })?
+            }
             Format::Fields => writeln!(self.output, "\"More\" : {has_more}\n\"Count\" : {count}")?,
             Format::Json => {
                 if has_more {
@@ -175,10 +171,7 @@ impl<'a> Printer<'a> {
                 json::header(&header),
                 match events {
                     [] => "null".to_owned(),
-                    _ => format!(
-                        "[{}]",
-                        events.iter().map(event_json).collect::<Vec<_>>().join(",")
-                    ),
+                    _ => format!("[{}]", events.iter().map(event_json).collect::<Vec<_>>().join(",")),
                 },
                 response.compact_revision,
                 response.canceled,
@@ -188,16 +181,8 @@ impl<'a> Printer<'a> {
         }
         self.begin(Some(&header))?;
         for event in events {
-            let label = if self.format == Format::Fields {
-                "\"Type\" : "
-            } else {
-                ""
-            };
-            let kind = if event.r#type == EventType::Delete as i32 {
-                "DELETE"
-            } else {
-                "PUT"
-            };
+            let label = if self.format == Format::Fields { "\"Type\" : " } else { "" };
+            let kind = if event.r#type == EventType::Delete as i32 { "DELETE" } else { "PUT" };
             writeln!(self.output, "{label}{kind}")?;
             for (prefix, record) in [("Prev", &event.prev_kv), ("", &event.kv)] {
                 if let Some(record) = record {

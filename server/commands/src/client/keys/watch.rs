@@ -84,9 +84,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
 
 fn operands(arguments: &Arguments) -> Result<Vec<Vec<u8>>, CommandError> {
     if arguments.has_dashes {
-        return Err(CommandError::syntax(
-            "it runs no command after --; `etcdctl watch` does that",
-        ));
+        return Err(CommandError::syntax("it runs no command after --; `etcdctl watch` does that"));
     }
     let mut operands = arguments.operand_bytes();
     if operands.is_empty() {
@@ -95,9 +93,7 @@ fn operands(arguments: &Arguments) -> Result<Vec<Vec<u8>>, CommandError> {
     }
     match operands.len() {
         1 | 2 => Ok(operands),
-        _ => Err(CommandError::syntax(
-            "it requires a key, and at most the end of a range",
-        )),
+        _ => Err(CommandError::syntax("it requires a key, and at most the end of a range")),
     }
 }
 
@@ -153,9 +149,7 @@ impl Watcher<'_> {
     /// Prints the responses of one stream, and returns why it has ended.
     async fn follow(&mut self, session: &Session) -> Result<Status, CommandError> {
         let client = &session.client;
-        let create = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
-        };
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request.clone())) };
         let requests = requiring_leader(client.request(stream::iter([create]).chain(stream::pending())));
         let mut service = WatchClient::new(client.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let mut responses = match within(client.access.timeout, service.watch(requests)).await {

@@ -88,9 +88,7 @@ fn read_value(arguments: &Arguments) -> Result<Vec<u8>, CommandError> {
         ));
     }
     let mut value = Vec::new();
-    let read = io::stdin()
-        .take(VALUE_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut value);
+    let read = io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
     match read.map_err(|error| format!("cannot read the value: {error}"))? {
         // A command before the pipe that has failed must not empty the key.
         0 => Err(CommandError::syntax(
@@ -104,11 +102,7 @@ fn read_value(arguments: &Arguments) -> Result<Vec<u8>, CommandError> {
 fn delete(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
     let mut printer = Printer::new(arguments, output)?;
     let KeyRange { key, range_end } = KeyRange::of(arguments)?;
-    let request = DeleteRangeRequest {
-        key,
-        range_end,
-        prev_kv: arguments.is_set("prev-kv")?,
-    };
+    let request = DeleteRangeRequest { key, range_end, prev_kv: arguments.is_set("prev-kv")? };
     // A script or xargs writes two keys in the same way.
     if !arguments.is_set("range")? && arguments.operands.len() == 2 && !request.range_end.is_empty() {
         return Err(CommandError::Syntax(format!(

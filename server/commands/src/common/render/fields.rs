@@ -15,16 +15,12 @@ pub(crate) struct Fields {
 
 impl Fields {
     pub(crate) fn new(is_hex: bool) -> Self {
-        Self {
-            is_hex,
-            lines: Vec::new(),
-        }
+        Self { is_hex, lines: Vec::new() }
     }
 
     pub(crate) fn header(&mut self, header: Option<ResponseHeader>) -> &mut Self {
         let header = header.unwrap_or_default();
-        self.id("ClusterID", header.cluster_id)
-            .id("MemberID", header.member_id);
+        self.id("ClusterID", header.cluster_id).id("MemberID", header.member_id);
         if header.revision > 0 {
             self.plain("Revision", header.revision);
         }
@@ -42,11 +38,8 @@ impl Fields {
 
     /// Adds one line with all `values`.
     pub(crate) fn quoted_list(&mut self, name: &str, values: &[String]) -> &mut Self {
-        let values = values
-            .iter()
-            .map(|value| format!(" {}", go_quoted(value.as_bytes())));
-        self.lines
-            .push(format!("\"{name}\" :{}", values.collect::<String>()));
+        let values = values.iter().map(|value| format!(" {}", go_quoted(value.as_bytes())));
+        self.lines.push(format!("\"{name}\" :{}", values.collect::<String>()));
         self
     }
 

@@ -16,20 +16,14 @@ pub(crate) fn object<'a>(fields: impl IntoIterator<Item = Field<'a>>) -> String 
 
 /// Returns an object of all `fields`.
 pub(crate) fn full_object<'a>(fields: impl IntoIterator<Item = Field<'a>>) -> String {
-    let members: Vec<_> = fields
-        .into_iter()
-        .map(|(name, value)| format!("\"{name}\":{value}"))
-        .collect();
+    let members: Vec<_> = fields.into_iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
     format!("{{{}}}", members.join(","))
 }
 
 /// Drops the `fields` that have their default, and those without a text, which stand for a missing message.
 pub(crate) fn without_defaults<'a>(fields: impl IntoIterator<Item = Field<'a>>) -> Vec<Field<'a>> {
     let is_default = |value: &str| ["0", "false", "\"\"", "[]", ""].contains(&value);
-    fields
-        .into_iter()
-        .filter(|(_, value)| !is_default(value))
-        .collect()
+    fields.into_iter().filter(|(_, value)| !is_default(value)).collect()
 }
 
 pub(crate) fn array(values: impl IntoIterator<Item = String>) -> String {
@@ -50,9 +44,7 @@ pub(crate) fn string(text: &str) -> String {
     let escape =
         |json: String, special: char| json.replace(special, &format!("\\u{:04x}", u32::from(special)));
     let json = json_for_terminal(&serde_json::Value::from(text).to_string()).into_owned();
-    ['<', '>', '&', '\u{2028}', '\u{2029}']
-        .into_iter()
-        .fold(json, escape)
+    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(json, escape)
 }
 
 pub(crate) fn strings(texts: &[String]) -> String {

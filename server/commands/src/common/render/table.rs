@@ -17,9 +17,7 @@ pub(crate) fn table<const N: usize>(titles: [&str; N], rows: &[[String; N]]) -> 
     };
     let rule = |_, width| "─".repeat(width + 2);
     let mut text = line(["┌", "┬", "┐"], &rule);
-    text += &line(["│"; 3], &|column, width| {
-        format!(" {:^width$} ", titles[column])
-    });
+    text += &line(["│"; 3], &|column, width| format!(" {:^width$} ", titles[column]));
     if !rows.is_empty() {
         text += &line(["├", "┼", "┤"], &rule);
     }

@@ -110,9 +110,6 @@ mod tests {
     #[test]
     fn durations_are_written_as_by_go() {
         let times = [870, 1_500, 59_000_000, 120_250_000, 3_601_000_000].map(Duration::from_micros);
-        assert_eq!(
-            times.map(go_duration),
-            ["870µs", "1.5ms", "59s", "2m0.25s", "1h0m1s"]
-        );
+        assert_eq!(times.map(go_duration), ["870µs", "1.5ms", "59s", "2m0.25s", "1h0m1s"]);
     }
 }

@@ -67,10 +67,7 @@ pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
         .iter()
         .filter(|(member, _)| member.is_connected && member.role != "joining" && !member.is_witness);
     let members = hidden.map(|(member, cause)| {
-        let text = format!(
-            "Member {} was checked only through its peers: {cause}.",
-            member.name
-        );
+        let text = format!("Member {} was checked only through its peers: {cause}.", member.name);
         let remedy = "Add a URL that reaches it to --endpoints, or correct its --advertise-client-urls.";
         Finding::new(Advice, Check::UNCHECKED, Some(&member.id), text, remedy)
     });
@@ -104,15 +101,8 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
                   member\", as after `kelson leave` on this member alone, replace it: see docs/recovery/replace-member.md. \
                   Otherwise let it finish its conversion.";
     }
-    let peers = wait
-        .peers
-        .iter()
-        .map(|peer| format!(" Peer {}: {}.", peer.peer, peer.state));
-    let text = format!(
-        "{url} does not serve yet ({}): {cause}.{}",
-        wait.reason,
-        peers.collect::<String>()
-    );
+    let peers = wait.peers.iter().map(|peer| format!(" Peer {}: {}.", peer.peer, peer.state));
+    let text = format!("{url} does not serve yet ({}): {cause}.{}", wait.reason, peers.collect::<String>());
     Finding::new(Fault, Check::WAITING, member_id.as_deref(), text, remedy)
 }
 
@@ -120,10 +110,8 @@ fn latencies(report: &Report) -> Vec<Finding> {
     let id = Some(report.member_id.as_str());
     let name = &report.name;
     let is_reported = |problem: &Problem| {
-        matches!(
-            problem.kind(),
-            Some(ProblemKind::SlowDisk | ProblemKind::StalledDisk)
-        ) && problem.member_id.as_deref() == id
+        matches!(problem.kind(), Some(ProblemKind::SlowDisk | ProblemKind::StalledDisk))
+            && problem.member_id.as_deref() == id
     };
     let own = report.members.iter().find(|member| member.id == report.member_id);
     let is_witness = own.is_some_and(|own| own.is_witness);
@@ -160,13 +148,7 @@ fn latencies(report: &Report) -> Vec<Finding> {
                     member.name,
                     micros(time)
                 );
-                Finding::new(
-                    Advice,
-                    Check::SLOW_LINK,
-                    None,
-                    text,
-                    &slow_link_remedy(report, member),
-                )
+                Finding::new(Advice, Check::SLOW_LINK, None, text, &slow_link_remedy(report, member))
             }));
         }
     }
@@ -199,14 +181,8 @@ fn slow_link_remedy(report: &Report, other: &Member) -> String {
 
 fn exposure(report: &Report, listener: &Listener) -> Option<Finding> {
     let (what, remedy) = match listener {
-        Listener { is_local: true, .. }
-        | Listener {
-            requires_certificate: true,
-            ..
-        } => return None,
-        Listener {
-            is_for_peers: true, ..
-        } => (
+        Listener { is_local: true, .. } | Listener { requires_certificate: true, .. } => return None,
+        Listener { is_for_peers: true, .. } => (
             "accepts any host as a peer, which can read and change all data",
             "Use https peer URLs with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file.",
         ),
@@ -221,22 +197,12 @@ fn exposure(report: &Report, listener: &Listener) -> Option<Finding> {
         _ => return None,
     };
     let text = format!("Member {} at {} {what}.", report.name, listener.url);
-    Some(Finding::new(
-        Advice,
-        Check::OPEN_PORT,
-        Some(&report.member_id),
-        text,
-        remedy,
-    ))
+    Some(Finding::new(Advice, Check::OPEN_PORT, Some(&report.member_id), text, remedy))
 }
 
 fn compaction(report: &Report) -> Option<Finding> {
     let history = report.revision.saturating_sub(report.compact_revision);
-    let limit = if report.compact_revision == 0 {
-        HISTORY_REVISIONS
-    } else {
-        10 * HISTORY_REVISIONS
-    };
+    let limit = if report.compact_revision == 0 { HISTORY_REVISIONS } else { 10 * HISTORY_REVISIONS };
     (history >= limit).then(|| {
         let text = format!("{history} revisions of history are not compacted, and take memory and quota.");
         let remedy =
@@ -297,9 +263,7 @@ fn backups(reports: &[&Report]) -> Option<Finding> {
     let ages = reports.iter().flat_map(|report| {
         let archived = report.archive.as_ref().and_then(|archive| archive.newest_time_ms);
         let sent = report.backup.snapshot.as_ref().map(|snapshot| snapshot.time_ms);
-        let times = [archived, sent, report.backup.scheduled_time_ms]
-            .into_iter()
-            .flatten();
+        let times = [archived, sent, report.backup.scheduled_time_ms].into_iter().flatten();
         times.map(|time| report.time_ms.saturating_sub(time) / 1000)
     });
     // The members themselves report an archive or a schedule that fails.
@@ -319,11 +283,7 @@ fn backups(reports: &[&Report]) -> Option<Finding> {
 }
 
 fn only_witnesses(report: &Report) -> Option<Finding> {
-    let mut voters = report
-        .members
-        .iter()
-        .filter(|member| !member.is_learner())
-        .peekable();
+    let mut voters = report.members.iter().filter(|member| !member.is_learner()).peekable();
     let has_only_witnesses = voters.peek().is_some() && voters.all(|member| member.is_witness);
     let text = "Every voter is a witness, so clients that discover endpoints find none.".to_owned();
     let remedy = "Restart the members that serve clients with --advertise-client-urls in place of --witness.";
@@ -331,24 +291,13 @@ fn only_witnesses(report: &Report) -> Option<Finding> {
 }
 
 fn voters(report: &Report) -> Option<Finding> {
-    let voters = report
-        .members
-        .iter()
-        .filter(|member| !member.is_learner())
-        .count();
+    let voters = report.members.iter().filter(|member| !member.is_learner()).count();
     let text = match voters {
         1 | 2 => "The cluster stops if any one member fails.".to_owned(),
-        _ if voters % 2 == 0 => format!(
-            "{voters} voters survive no more failures than {}.",
-            voters.saturating_sub(1)
-        ),
+        _ if voters % 2 == 0 => {
+            format!("{voters} voters survive no more failures than {}.", voters.saturating_sub(1))
+        }
         _ => return None,
     };
-    Some(Finding::new(
-        Advice,
-        Check::VOTERS,
-        None,
-        text,
-        "Run 3 or 5 voters.",
-    ))
+    Some(Finding::new(Advice, Check::VOTERS, None, text, "Run 3 or 5 voters."))
 }

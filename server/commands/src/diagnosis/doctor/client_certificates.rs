@@ -20,35 +20,16 @@ pub(super) fn advice(side: &Side<'_>) -> Vec<Finding> {
     let mut findings: Vec<_> = long_lived
         .filter_map(|used| {
             let when = expiry(side.head(), used.certificate.expiry_ms)?.when;
-            let text = format!(
-                "The certificate of {} {when} ({}).",
-                used.client(),
-                used.connections()
-            );
+            let text = format!("The certificate of {} {when} ({}).", used.client(), used.connections());
             let remedy = "Renew it. If you have, reconnect the client, which still uses the old one.";
-            Some(Finding::new(
-                Advice,
-                Check::CLIENT_CERTIFICATE,
-                None,
-                text,
-                remedy,
-            ))
+            Some(Finding::new(Advice, Check::CLIENT_CERTIFICATE, None, text, remedy))
         })
         .collect();
     if findings.len() > FINDINGS_MAX {
-        let text = format!(
-            "More certificates of clients expire soon: {}.",
-            findings.len() - FINDINGS_MAX
-        );
+        let text = format!("More certificates of clients expire soon: {}.", findings.len() - FINDINGS_MAX);
         let remedy = "`kelson status -w json` lists those of one member, under client_certificates.";
         findings.truncate(FINDINGS_MAX);
-        findings.push(Finding::new(
-            Advice,
-            Check::CLIENT_CERTIFICATE,
-            None,
-            text,
-            remedy,
-        ));
+        findings.push(Finding::new(Advice, Check::CLIENT_CERTIFICATE, None, text, remedy));
     }
     findings
 }

@@ -31,29 +31,19 @@ pub(super) fn skew(reports: &[&Report]) -> Vec<Finding> {
         Finding::new(Advice, Check::CLOCK_SKEW, is_blamed.then_some(id), text, REMEDY)
     };
     let median = clocks[clocks.len() / 2];
-    let outliers: Vec<_> = clocks
-        .iter()
-        .filter(|(offset, _)| differ(*offset, median.0))
-        .collect();
+    let outliers: Vec<_> = clocks.iter().filter(|(offset, _)| differ(*offset, median.0)).collect();
     if outliers.is_empty() || 2 * outliers.len() >= clocks.len() {
-        return differ(earliest.0, latest.0)
-            .then(|| finding(latest, earliest, false))
-            .into_iter()
-            .collect();
+        return differ(earliest.0, latest.0).then(|| finding(latest, earliest, false)).into_iter().collect();
     }
-    outliers
-        .into_iter()
-        .map(|clock| finding(*clock, median, true))
-        .collect()
+    outliers.into_iter().map(|clock| finding(*clock, median, true)).collect()
 }
 
 /// Returns the offset in milliseconds and the id of each member whose clock `report` has measured, the
 /// earliest clock first.
 fn offsets(report: &Report) -> Vec<(i64, &str)> {
     let members = report.members.iter();
-    let mut offsets: Vec<_> = members
-        .filter_map(|member| Some((member.clock_offset_ms?, &*member.id)))
-        .collect();
+    let mut offsets: Vec<_> =
+        members.filter_map(|member| Some((member.clock_offset_ms?, &*member.id))).collect();
     offsets.sort_unstable();
     offsets
 }
@@ -80,14 +70,10 @@ mod tests {
                 clock_offset_ms: Some(*offset),
                 ..Member::default()
             };
-            let report = Report {
-                members: offsets.iter().enumerate().map(member).collect(),
-                ..Report::default()
-            };
+            let report =
+                Report { members: offsets.iter().enumerate().map(member).collect(), ..Report::default() };
             let findings = skew(&[&report, &Report::default()]);
-            let blamed = findings
-                .iter()
-                .map(|found| found.member_id.as_deref().unwrap_or("cluster"));
+            let blamed = findings.iter().map(|found| found.member_id.as_deref().unwrap_or("cluster"));
             assert_eq!(blamed.collect::<Vec<_>>().join(" "), expected, "{offsets:?}");
         }
     }

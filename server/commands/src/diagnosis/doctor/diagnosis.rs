@@ -63,10 +63,7 @@ fn diagnose_sides<'r>(sides: &[Side<'r>], survey: &'r ClusterReports) -> Vec<Fin
 fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding> {
     let head = side.head();
     let waiting = |is_for_peers| -> Vec<_> {
-        let waiting = survey
-            .waiting
-            .iter()
-            .filter(|member| member.wait.is_for_peers() == is_for_peers);
+        let waiting = survey.waiting.iter().filter(|member| member.wait.is_for_peers() == is_for_peers);
         waiting.filter_map(|member| member.member_id.as_deref()).collect()
     };
     let ids_waiting_for_peers = waiting(true);
@@ -75,19 +72,13 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
     let is_explained = |id: &str| {
         let mut reports = survey.reports.iter();
         let has_report = reports.any(|report| report.cluster_id == head.cluster_id && report.member_id == id);
-        let mut displaced_members = survey
-            .reports
-            .iter()
-            .filter_map(|report| side.displaced_by(report));
+        let mut displaced_members = survey.reports.iter().filter_map(|report| side.displaced_by(report));
         let is_displaced = side.serves() && displaced_members.any(|member| member.id == id);
         side.report_of(id).is_none() && (has_report || is_displaced || ids_waiting_otherwise.contains(&id))
     };
     let network = Network::of(side, &ids_waiting_for_peers, is_explained);
     let mut findings = network.findings();
-    let cut_off_ids: BTreeSet<_> = findings
-        .iter()
-        .filter_map(|finding| finding.member_id.clone())
-        .collect();
+    let cut_off_ids: BTreeSet<_> = findings.iter().filter_map(|finding| finding.member_id.clone()).collect();
     let mut leaderless_reports = side.reports.iter().filter(|report| report.leader_id().is_none());
     // A survivor names its old leader until an election timeout has passed.
     let has_leader = head.leader_id().is_some() && !network.is_quorum_down();
@@ -98,9 +89,8 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
         problems.retain(|finding| finding.check != ProblemKind::UnableToServe.name());
         findings.insert(0, no_leader(side));
     } else {
-        let unexplained_reports = leaderless_reports
-            .by_ref()
-            .filter(|report| !cut_off_ids.contains(&report.member_id));
+        let unexplained_reports =
+            leaderless_reports.by_ref().filter(|report| !cut_off_ids.contains(&report.member_id));
         findings.extend(unexplained_reports.map(|report| {
             let text = format!("Member {} knows no leader.", report.name_of(&report.member_id));
             let remedy = format!(
@@ -140,10 +130,7 @@ fn no_leader(side: &Side) -> Finding {
             ),
         )
     } else {
-        (
-            "The cluster has no leader, and serves no writes or linearizable reads.",
-            remedy,
-        )
+        ("The cluster has no leader, and serves no writes or linearizable reads.", remedy)
     };
     Finding::of_kind(ProblemKind::NoLeader, None, text.to_owned(), &remedy)
 }

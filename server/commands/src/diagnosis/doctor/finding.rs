@@ -100,25 +100,14 @@ impl Diagnosis {
             let is_replica = member.role == "replica";
             Some(Role {
                 name: member.name.clone(),
-                role: if is_replica {
-                    member.role.clone()
-                } else {
-                    member.preference()?
-                },
-                lag_entries: if is_replica && knows_lag {
-                    member.lag_entries
-                } else {
-                    None
-                },
+                role: if is_replica { member.role.clone() } else { member.preference()? },
+                lag_entries: if is_replica && knows_lag { member.lag_entries } else { None },
             })
         });
         Self {
             roles: roles.collect(),
             checked: reports.iter().map(checked).collect(),
-            faults: findings
-                .iter()
-                .filter(|finding| finding.severity == Severity::Fault)
-                .count(),
+            faults: findings.iter().filter(|finding| finding.severity == Severity::Fault).count(),
             findings,
         }
     }
@@ -137,37 +126,20 @@ impl Diagnosis {
             }
             text.push('\n');
         }
-        let names: Vec<_> = self
-            .checked
-            .iter()
-            .map(|member| printable(&member.name))
-            .collect();
-        let names = if names.is_empty() {
-            "no member".to_owned()
-        } else {
-            names.join(", ")
-        };
+        let names: Vec<_> = self.checked.iter().map(|member| printable(&member.name)).collect();
+        let names = if names.is_empty() { "no member".to_owned() } else { names.join(", ") };
         if !self.roles.is_empty() {
             let roles: Vec<_> = self
                 .roles
                 .iter()
-                .map(
-                    |Role {
-                         name,
-                         role,
-                         lag_entries,
-                     }| match lag_entries {
-                        Some(lag) => format!("{} ({role}, lag {lag})", printable(name)),
-                        None => format!("{} ({role})", printable(name)),
-                    },
-                )
+                .map(|Role { name, role, lag_entries }| match lag_entries {
+                    Some(lag) => format!("{} ({role}, lag {lag})", printable(name)),
+                    None => format!("{} ({role})", printable(name)),
+                })
                 .collect();
             writeln!(text, "Roles: {}.", roles.join(", ")).expect("a String takes everything");
         }
         let advice = self.findings.len() - self.faults;
-        format!(
-            "{text}Checked {names}. Faults: {}. Advice: {advice}.\n",
-            self.faults
-        )
+        format!("{text}Checked {names}. Faults: {}. Advice: {advice}.\n", self.faults)
     }
 }

@@ -60,16 +60,8 @@ impl<'s, 'r> Network<'s, 'r> {
             }
         }
         failed.retain(|(from, to), _| ids.contains(from) && ids.contains(to));
-        let (running, down) = ids
-            .iter()
-            .partition(|id| running.contains(*id) || dialing.contains(*id));
-        let mut network = Self {
-            side,
-            failed,
-            down,
-            dialing,
-            groups: Vec::new(),
-        };
+        let (running, down) = ids.iter().partition(|id| running.contains(*id) || dialing.contains(*id));
+        let mut network = Self { side, failed, down, dialing, groups: Vec::new() };
         network.groups = network.group(running);
         network
     }
@@ -98,9 +90,7 @@ impl<'s, 'r> Network<'s, 'r> {
     /// Whether a quorum of the voters is linked.
     pub(super) fn has_quorum(&self) -> bool {
         let in_group = |group: &BTreeSet<_>| self.voters().filter(|id| group.contains(id)).count();
-        self.groups
-            .iter()
-            .any(|group| in_group(group) * 2 > self.voters().count())
+        self.groups.iter().any(|group| in_group(group) * 2 > self.voters().count())
     }
 
     /// Whether the voters that are not down are too few for a quorum.
@@ -132,14 +122,10 @@ impl<'s, 'r> Network<'s, 'r> {
         }
         let involves = |id: &str, (from, to): &Dial<'_>| [*from, *to].contains(&id);
         let dials = || self.failed.keys().copied();
-        let mut rest: Vec<_> = dials()
-            .filter(|dial| !at_fault.iter().any(|id| involves(id, dial)))
-            .collect();
+        let mut rest: Vec<_> = dials().filter(|dial| !at_fault.iter().any(|id| involves(id, dial))).collect();
         // Blame the member that all remaining dials have in common. For a single dial, blame its target.
         let ends = rest.first().into_iter().flat_map(|(from, to)| [*to, *from]);
-        let common: Vec<_> = ends
-            .filter(|id| rest.iter().all(|dial| involves(id, dial)))
-            .collect();
+        let common: Vec<_> = ends.filter(|id| rest.iter().all(|dial| involves(id, dial))).collect();
         let has_single_cause = common.len() == 1 || rest.len() == 1;
         let shared = if has_single_cause { common.first() } else { None };
 
@@ -177,28 +163,18 @@ impl<'s, 'r> Network<'s, 'r> {
         let head = self.side.head();
         let (cause, error) = self.cause_of(dials);
         let (why, remedy) = cause.explain(!self.down.contains(id));
-        let peers = dials
-            .iter()
-            .map(|(from, to)| head.name_of(if *from == id { to } else { from }));
+        let peers = dials.iter().map(|(from, to)| head.name_of(if *from == id { to } else { from }));
         let peers: BTreeSet<_> = peers.collect();
         let peers = peers.into_iter().collect::<Vec<_>>().join(", ");
-        let is_one_way = dials
-            .iter()
-            .all(|(from, to)| !self.failed.contains_key(&(to, from)));
+        let is_one_way = dials.iter().all(|(from, to)| !self.failed.contains_key(&(to, from)));
         let (kind, state) = if self.down.contains(id) {
             (ProblemKind::Unreachable, "is unreachable".to_owned())
         } else if is_one_way && self.dialing.contains(id) && dials.iter().all(|(_, to)| *to == id) {
-            (
-                ProblemKind::OneWayLink,
-                format!("runs, but cannot be dialed by {peers}"),
-            )
+            (ProblemKind::OneWayLink, format!("runs, but cannot be dialed by {peers}"))
         } else if is_one_way && dials.iter().all(|(from, _)| *from == id) {
             (ProblemKind::OneWayLink, format!("runs, but cannot dial {peers}"))
         } else {
-            (
-                ProblemKind::Unreachable,
-                format!("runs, but is cut off from {peers}"),
-            )
+            (ProblemKind::Unreachable, format!("runs, but is cut off from {peers}"))
         };
         let text = format!("Member {} {state}: {why}{error}.", head.name_of(id));
         Finding::of_kind(kind, Some(id), text, remedy)

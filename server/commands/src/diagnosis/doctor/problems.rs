@@ -39,11 +39,7 @@ const CAUSES_OF_INABILITY: [ProblemKind; 4] = [
 pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Finding> {
     let mut all: Vec<_> = (reports.iter())
         .flat_map(|report| report.problems.iter().map(move |problem| (*report, problem)))
-        .filter(|(_, problem)| {
-            !problem
-                .kind()
-                .is_some_and(|kind| DIAGNOSED_BY_COMPARISON.contains(&kind))
-        })
+        .filter(|(_, problem)| !problem.kind().is_some_and(|kind| DIAGNOSED_BY_COMPARISON.contains(&kind)))
         .collect();
     let is_own = |report: &Report, problem: &Problem| problem.member_id.as_ref() == Some(&report.member_id);
     // The first report of a problem wins below. So sort a member's reports about itself first, and critical
@@ -55,10 +51,7 @@ pub(super) fn merge(reports: &[&Report], cut_off: &BTreeSet<String>) -> Vec<Find
         let member_id = problem.member_id.as_ref();
         let is_cut_off = member_id.is_some_and(|id| cut_off.contains(id));
         let is_cause = |other: &Problem| {
-            is_own(report, other)
-                && other
-                    .kind()
-                    .is_some_and(|kind| CAUSES_OF_INABILITY.contains(&kind))
+            is_own(report, other) && other.kind().is_some_and(|kind| CAUSES_OF_INABILITY.contains(&kind))
         };
         let is_explained = match problem.kind() {
             Some(ProblemKind::Lag) => is_cut_off,

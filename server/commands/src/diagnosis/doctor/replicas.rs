@@ -7,11 +7,7 @@ use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// Returns the advice about the members that `report` lists.
 pub(super) fn advice(report: &Report) -> impl Iterator<Item = Finding> {
-    report
-        .members
-        .iter()
-        .filter_map(voting_replica)
-        .chain(learner_limit(report))
+    report.members.iter().filter_map(voting_replica).chain(learner_limit(report))
 }
 
 fn voting_replica(member: &Member) -> Option<Finding> {
@@ -26,21 +22,11 @@ fn voting_replica(member: &Member) -> Option<Finding> {
 /// only Kubernetes gets this advice.
 fn learner_limit(report: &Report) -> Option<Finding> {
     let (limit, quotas) = (report.max_learners, &report.quotas);
-    let replicas = report
-        .members
-        .iter()
-        .filter(|member| member.role == "replica")
-        .count();
+    let replicas = report.members.iter().filter(|member| member.role == "replica").count();
     (quotas.is_used_by_kubernetes && replicas > 0 && replicas as u64 >= limit).then(|| {
         let text = format!(
             "Replicas use up --max-learners={limit}, so `kubeadm join` cannot add a control plane node."
         );
-        Finding::new(
-            Advice,
-            Check::MAX_LEARNERS,
-            None,
-            text,
-            "Raise --max-learners on all members.",
-        )
+        Finding::new(Advice, Check::MAX_LEARNERS, None, text, "Raise --max-learners on all members.")
     })
 }

@@ -19,21 +19,14 @@ type Failure<'r> = (&'r Report, &'r FailedDial);
 /// links.
 pub(super) fn findings(side: &Side<'_>, cut_off: &BTreeSet<String>) -> Vec<Finding> {
     let mut failures: Vec<Failure<'_>> = (side.reports.iter())
-        .flat_map(|report| {
-            report
-                .failed_dials
-                .iter()
-                .flatten()
-                .map(move |dial| (*report, dial))
-        })
+        .flat_map(|report| report.failed_dials.iter().flatten().map(move |dial| (*report, dial)))
         .filter(|failure| !is_explained(side, cut_off, *failure))
         .collect();
     let mut findings = Vec::new();
     // A member that alone fails to dial several others is at fault itself.
     for report in &side.reports {
-        let (own, others): (Vec<Failure<'_>>, Vec<Failure<'_>>) = failures
-            .iter()
-            .partition(|(from, _)| from.member_id == report.member_id);
+        let (own, others): (Vec<Failure<'_>>, Vec<Failure<'_>>) =
+            failures.iter().partition(|(from, _)| from.member_id == report.member_id);
         let targets: BTreeSet<_> = own.iter().map(|(_, dial)| &dial.member_id).collect();
         let is_alone = others.iter().all(|(_, dial)| !targets.contains(&dial.member_id));
         if targets.len() > 1 && is_alone && side.reports.len() > 1 {
@@ -47,11 +40,7 @@ pub(super) fn findings(side: &Side<'_>, cut_off: &BTreeSet<String>) -> Vec<Findi
     for failure in failures {
         by_target.entry(&failure.1.member_id).or_default().push(failure);
     }
-    findings.extend(
-        by_target
-            .values()
-            .map(|failures| finding_for_target(side, failures)),
-    );
+    findings.extend(by_target.values().map(|failures| finding_for_target(side, failures)));
     findings
 }
 
@@ -68,10 +57,7 @@ fn is_explained(side: &Side<'_>, cut_off: &BTreeSet<String>, (from, dial): Failu
             && (problem.kind() == Some(ProblemKind::RefusedCertificate)
                 || problem.kind() == Some(ProblemKind::Certificate) && problem.is_critical)
     });
-    let is_tls_error = matches!(
-        Cause::of(&dial.error),
-        Cause::Certificate | Cause::Tls | Cause::Closed
-    );
+    let is_tls_error = matches!(Cause::of(&dial.error), Cause::Certificate | Cause::Tls | Cause::Closed);
     is_down || ends.iter().any(|id| cut_off.contains(*id)) || has_bad_certificate && is_tls_error
 }
 
@@ -106,9 +92,7 @@ fn finding_for_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
     let url_count = listed_member.map_or(1, |member| member.peer_urls.len());
     // Another of its URLs may work, and a single member needs none until the cluster grows.
     let fails_at_every_url = |dialer: &Report| {
-        let own = failures
-            .iter()
-            .filter(|(from, _)| from.member_id == dialer.member_id);
+        let own = failures.iter().filter(|(from, _)| from.member_id == dialer.member_id);
         dialer.member_id != *id && own.count() >= url_count
     };
     let severity = match failures.iter().any(|(dialer, _)| fails_at_every_url(dialer)) {
@@ -116,9 +100,7 @@ fn finding_for_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
         false => Advice,
     };
 
-    let advertised_urls = side
-        .report_of(id)
-        .map_or(&[][..], |own| &own.advertised_peer_urls);
+    let advertised_urls = side.report_of(id).map_or(&[][..], |own| &own.advertised_peer_urls);
     // A TLS error shows that something still listens at the URL.
     let is_tls_error = matches!(Cause::of(&first_dial.error), Cause::Certificate | Cause::Tls);
     if advertised_urls.is_empty() || advertised_urls.contains(url) || is_tls_error {

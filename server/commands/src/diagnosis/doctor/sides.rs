@@ -41,10 +41,7 @@ impl<'r> Side<'r> {
         if report.cluster_id == self.head().cluster_id {
             return None;
         }
-        let own = report
-            .members
-            .iter()
-            .find(|member| member.id == report.member_id)?;
+        let own = report.members.iter().find(|member| member.id == report.member_id)?;
         let shares_url = |member: &&Member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url));
         let is_missing = |member: &&Member| self.report_of(&member.id).is_none();
         self.head().members.iter().filter(shares_url).find(is_missing)
@@ -77,20 +74,13 @@ fn names<'r>(reports: impl Iterator<Item = &'r Report>) -> String {
 pub(super) fn divide(reports: &[Report]) -> Vec<Side<'_>> {
     let mut reports: Vec<_> = reports.iter().collect();
     reports.sort_by_key(|report| {
-        std::cmp::Reverse((
-            report.leader_id().is_some(),
-            report.term,
-            report.leads(),
-            report.revision,
-        ))
+        std::cmp::Reverse((report.leader_id().is_some(), report.term, report.leads(), report.revision))
     });
     let mut sides: Vec<Side<'_>> = Vec::new();
     for report in reports {
         match sides.iter_mut().find(|side| side.includes(report)) {
             Some(side) => side.reports.push(report),
-            None => sides.push(Side {
-                reports: vec![report],
-            }),
+            None => sides.push(Side { reports: vec![report] }),
         }
     }
     sides.sort_by_key(|side| !side.serves());
@@ -104,11 +94,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
     let displaces = |report: &&Report| first.displaced_by(report).is_some();
     let is_left_out_of_restore = first.serves() && !side.serves() && side.reports.iter().all(displaces);
     if is_left_out_of_restore {
-        return side
-            .reports
-            .iter()
-            .map(|report| left_out_of_restore(first, report))
-            .collect();
+        return side.reports.iter().map(|report| left_out_of_restore(first, report)).collect();
     }
     if head.cluster_id != other.cluster_id {
         let text = format!(
@@ -168,13 +154,7 @@ fn left_out_of_restore(serving: &Side<'_>, report: &Report) -> Finding {
         serving.names(),
         serving.head().cluster_id
     );
-    Finding::new(
-        Fault,
-        Check::CLUSTER_ID,
-        Some(&report.member_id),
-        text,
-        REPLACE_ODD_MEMBER,
-    )
+    Finding::new(Fault, Check::CLUSTER_ID, Some(&report.member_id), text, REPLACE_ODD_MEMBER)
 }
 
 /// Returns the settings in which the members of `side` differ.
@@ -187,18 +167,11 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
     let near_quota = |report: &Report| Some(report.quotas.compacts_near_quota.to_string());
     let prefix_rules = |report: &Report| {
         let rules = report.quotas.prefix_rules.clone()?;
-        Some(if rules.is_empty() {
-            "none".to_owned()
-        } else {
-            rules
-        })
+        Some(if rules.is_empty() { "none".to_owned() } else { rules })
     };
     // Only a member that can lead writes the archive.
     let archive = |report: &Report| {
-        let own = report
-            .members
-            .iter()
-            .find(|member| member.id == report.member_id)?;
+        let own = report.members.iter().find(|member| member.id == report.member_id)?;
         let state = if report.archive.is_some() { "on" } else { "off" };
         (own.is_voter() && !own.is_witness).then(|| state.to_owned())
     };
@@ -251,12 +224,7 @@ pub(super) fn views(reports: &[&Report]) -> impl Iterator<Item = Finding> {
     let level = |report: &Report| Some(format!("level {}", report.feature_level));
     let findings = [
         difference(reports, (Check::LEADERS, "leaders"), leader, REMEDY),
-        difference(
-            reports,
-            (Check::MEMBER_LISTS, "lists of members"),
-            members,
-            REMEDY,
-        ),
+        difference(reports, (Check::MEMBER_LISTS, "lists of members"), members, REMEDY),
         difference(reports, (Check::FEATURE_LEVELS, "feature levels"), level, REMEDY),
     ];
     findings.into_iter().flatten()

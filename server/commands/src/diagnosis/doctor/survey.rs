@@ -36,9 +36,8 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
     // The URL that has given each report.
     let mut report_urls = Vec::<Url>::new();
     let mut survey = ClusterReports::default();
-    for (url, report) in endpoints
-        .iter()
-        .zip(join_all(endpoints.iter().map(|url| fetch(reports, url, ""))).await)
+    for (url, report) in
+        endpoints.iter().zip(join_all(endpoints.iter().map(|url| fetch(reports, url, ""))).await)
     {
         match report {
             Ok(report) => match survey.index_of_same_member(&report) {
@@ -50,11 +49,9 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
                     report_urls.push(url.clone());
                 }
             },
-            Err(NoReport::Waits(wait)) => survey.waiting.push(Waiting {
-                url: url.clone(),
-                member_id: None,
-                wait: *wait,
-            }),
+            Err(NoReport::Waits(wait)) => {
+                survey.waiting.push(Waiting { url: url.clone(), member_id: None, wait: *wait })
+            }
             Err(cause) => survey.failed_endpoints.push((url.clone(), cause.to_string())),
         }
     }
@@ -65,12 +62,9 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
     let mut remaining_members = newest.members.clone();
     remaining_members.retain(|member| survey.reports.iter().all(|report| report.member_id != member.id));
     remaining_members.truncate(MEMBERS_MAX);
-    let results = join_all(
-        remaining_members
-            .iter()
-            .map(|member| fetch_from_member(reports, &cluster_id, member, "")),
-    )
-    .await;
+    let results =
+        join_all(remaining_members.iter().map(|member| fetch_from_member(reports, &cluster_id, member, "")))
+            .await;
     for (member, report) in remaining_members.into_iter().zip(results) {
         match report {
             Ok((report, _)) if survey.index_of_same_member(&report).is_some() => {}
@@ -80,11 +74,7 @@ pub(super) async fn survey(reports: &Reports, endpoints: &[Url]) -> ClusterRepor
             }
             Err(Missing::Waits(url, wait)) => {
                 survey.waiting.retain(|given| given.url != *url);
-                survey.waiting.push(Waiting {
-                    url: *url,
-                    member_id: Some(member.id),
-                    wait: *wait,
-                });
+                survey.waiting.push(Waiting { url: *url, member_id: Some(member.id), wait: *wait });
             }
             Err(Missing::Failed(cause)) => survey.unchecked.push((member, cause)),
         }
@@ -103,9 +93,7 @@ impl ClusterReports {
 
     /// Returns the report of the member that is furthest ahead, among those with a leader if there are any.
     fn newest(&self) -> Option<&Report> {
-        self.reports
-            .iter()
-            .max_by_key(|report| (report.leader_id().is_some(), report.term, report.revision))
+        self.reports.iter().max_by_key(|report| (report.leader_id().is_some(), report.term, report.revision))
     }
 }
 

@@ -36,10 +36,7 @@ fn cluster(ids: &str) -> Vec<Report> {
 }
 
 fn findings(reports: Vec<Report>) -> Vec<Finding> {
-    diagnose(&ClusterReports {
-        reports,
-        ..ClusterReports::default()
-    })
+    diagnose(&ClusterReports { reports, ..ClusterReports::default() })
 }
 
 /// Returns the checks that fire, each fault with a `!` and its member.
@@ -51,11 +48,7 @@ fn labels(reports: Vec<Report>) -> String {
             _ => found.check,
         }
     };
-    findings(reports)
-        .into_iter()
-        .map(label)
-        .collect::<Vec<_>>()
-        .join(" ")
+    findings(reports).into_iter().map(label).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the labels of three healthy members after `change` of the leader's report.
@@ -71,11 +64,7 @@ fn fail(reports: &mut [Report], dials: &str, error: &str) {
         let is = |at: usize, id: &str| ["*", id].contains(&&dial[at..=at]);
         for report in reports.iter_mut().filter(|report| is(0, &report.member_id)) {
             let own = report.member_id.clone();
-            for member in report
-                .members
-                .iter_mut()
-                .filter(|member| member.id != own && is(1, &member.id))
-            {
+            for member in report.members.iter_mut().filter(|member| member.id != own && is(1, &member.id)) {
                 (member.is_connected, member.dial_error) = (false, Some(error.to_owned()));
             }
         }
@@ -119,9 +108,7 @@ fn failed_dials_are_put_on_the_member_that_has_the_fault() {
         let mut reports = cluster(ids);
         reports.retain(|report| asked.contains(&report.member_id));
         fail(&mut reports, dials, "");
-        let lacking = reports
-            .iter_mut()
-            .filter(|report| leaderless.contains(&report.member_id));
+        let lacking = reports.iter_mut().filter(|report| leaderless.contains(&report.member_id));
         lacking.for_each(forget_leader);
         assert_eq!(labels(reports), expected, "{ids} {asked} {dials}");
     }
@@ -129,19 +116,12 @@ fn failed_dials_are_put_on_the_member_that_has_the_fault() {
 
 #[test]
 fn a_quorum_is_at_risk_only_if_the_leader_says_so() {
-    let risk = Problem {
-        kind: "quorum_at_risk".to_owned(),
-        ..Problem::default()
-    };
+    let risk = Problem { kind: "quorum_at_risk".to_owned(), ..Problem::default() };
     for (reporter, expected) in [(0, "quorum_at_risk"), (1, "")] {
         let mut reports = cluster("abc");
         reports[reporter].problems.push(risk.clone());
         assert_eq!(labels(reports.clone()), expected);
-        assert!(
-            findings(reports)
-                .iter()
-                .all(|found| found.text.starts_with("Member a: "))
-        );
+        assert!(findings(reports).iter().all(|found| found.text.starts_with("Member a: ")));
     }
 }
 
@@ -153,12 +133,7 @@ fn a_member_that_gave_no_report_but_dials_in_is_running() {
     let (from_id, to_id) = ("c".to_owned(), "a".to_owned());
     reports[0].one_way_links.push(Link { from_id, to_id });
     let found = findings(reports).remove(0);
-    assert!(
-        found
-            .text
-            .starts_with("Member c runs, but cannot be dialed by a, b"),
-        "{found:?}"
-    );
+    assert!(found.text.starts_with("Member c runs, but cannot be dialed by a, b"), "{found:?}");
     assert!(!found.remedy.contains("Start"), "{found:?}");
 }
 
@@ -177,15 +152,9 @@ fn a_member_that_waits_has_one_finding_and_is_not_told_to_force_if_it_is_cut_off
             member_id: Some("c".to_owned()),
             wait: Wait::named(reason),
         }];
-        let found = diagnose(&ClusterReports {
-            reports,
-            waiting,
-            ..ClusterReports::default()
-        });
-        let found: Vec<_> = found
-            .iter()
-            .map(|finding| (&*finding.check, finding.member_id.as_deref()))
-            .collect();
+        let found = diagnose(&ClusterReports { reports, waiting, ..ClusterReports::default() });
+        let found: Vec<_> =
+            found.iter().map(|finding| (&*finding.check, finding.member_id.as_deref())).collect();
         assert_eq!(found, [(expected, Some("c"))], "{reason:?}");
     }
 }
@@ -206,21 +175,15 @@ fn a_lost_quorum_comes_before_the_remedies_that_need_one() {
 
 #[test]
 fn a_cluster_is_said_to_serve_nothing_only_if_the_voters_without_a_report_are_no_quorum() {
-    for (ids, reporting, is_certain) in [
-        ("abc", 1, false),
-        ("abcde", 2, false),
-        ("ab", 1, true),
-        ("abcd", 2, true),
-    ] {
+    for (ids, reporting, is_certain) in
+        [("abc", 1, false), ("abcde", 2, false), ("ab", 1, true), ("abcd", 2, true)]
+    {
         let mut reports = cluster(ids);
         reports.truncate(reporting);
         for unheard in ids[reporting..].chars() {
             fail(&mut reports, &format!("*{unheard}"), "Connection refused");
         }
-        let found = diagnose(&ClusterReports {
-            reports,
-            ..ClusterReports::default()
-        });
+        let found = diagnose(&ClusterReports { reports, ..ClusterReports::default() });
         assert_eq!(found[0].check, "no_leader");
         assert_eq!(found[0].text.contains("serves no writes"), is_certain, "{ids}");
     }
@@ -232,11 +195,7 @@ fn the_most_telling_error_of_a_member_is_its_cause_and_that_of_another_is_not() 
     reports.pop();
     fail(&mut reports, "*d d*", "unexpected end of file");
     fail(&mut reports, "db", "Connection refused (os error 111)");
-    fail(
-        &mut reports,
-        "*e",
-        "failed to lookup address information: Try again",
-    );
+    fail(&mut reports, "*e", "failed to lookup address information: Try again");
     let texts: Vec<_> = findings(reports).into_iter().map(|found| found.text).collect();
     assert_eq!(
         texts,
@@ -252,15 +211,8 @@ fn parts_that_were_forced_or_restored_apart_are_told_from_members_that_lag() {
     let with_forced = |has_quorum: bool| {
         let mut reports = cluster("abc");
         fail(&mut reports, "*c", "");
-        reports[2] = Report {
-            term: 1,
-            ..cluster("c").remove(0)
-        };
-        reports
-            .iter_mut()
-            .take(2)
-            .filter(|_| !has_quorum)
-            .for_each(forget_leader);
+        reports[2] = Report { term: 1, ..cluster("c").remove(0) };
+        reports.iter_mut().take(2).filter(|_| !has_quorum).for_each(forget_leader);
         labels(reports)
     };
     assert_eq!(with_forced(true), "split! voters");
@@ -287,12 +239,8 @@ fn parts_that_were_forced_or_restored_apart_are_told_from_members_that_lag() {
 #[test]
 fn a_problem_of_the_cluster_is_reported_once_and_lag_only_without_a_known_cause() {
     let problem = |kind: &str, member_id: Option<&str>| {
-        Problem {
-            kind: kind.to_owned(),
-            member_id: member_id.map(str::to_owned),
-            ..Problem::default()
-        }
-        .complete()
+        Problem { kind: kind.to_owned(), member_id: member_id.map(str::to_owned), ..Problem::default() }
+            .complete()
     };
     let mut reports = cluster("abc");
     for report in &mut reports {
@@ -331,10 +279,7 @@ fn a_kind_from_another_release_keeps_its_name_and_severity() {
             "parts": {"symptom": "", "names_member": false},
         });
         let problem: Problem = serde_json::from_value(sent).unwrap();
-        assert_eq!(
-            checks(|report| report.problems.push(problem.complete())),
-            expected
-        );
+        assert_eq!(checks(|report| report.problems.push(problem.complete())), expected);
     }
 }
 
@@ -381,10 +326,7 @@ fn a_release_that_is_too_old_is_named_and_no_replacement_is_advised() {
     fail(
         &mut reports,
         "*c c*",
-        &format!(
-            "member c runs Kelson 0.9.0, but {}",
-            kelson_raft::network::release::REFUSAL_WORDS
-        ),
+        &format!("member c runs Kelson 0.9.0, but {}", kelson_raft::network::release::REFUSAL_WORDS),
     );
     let found = findings(reports);
     assert_eq!(found.len(), 2, "{found:?}");
@@ -399,10 +341,7 @@ fn a_release_that_is_too_old_is_named_and_no_replacement_is_advised() {
 #[test]
 fn members_are_compared_with_each_other() {
     assert_eq!(checks(|report| report.version = "7.0.0".to_owned()), "versions");
-    assert_eq!(
-        checks(|report| report.cluster_id = "f".to_owned()),
-        "cluster_id! backup_age"
-    );
+    assert_eq!(checks(|report| report.cluster_id = "f".to_owned()), "cluster_id! backup_age");
     assert_eq!(checks(|report| report.database.quota_bytes = Some(1)), "quotas");
     let encrypts = |report: &mut Report| report.database.encryption_key = Some("k".to_owned());
     assert_eq!(checks(encrypts), "encryption");
@@ -411,10 +350,7 @@ fn members_are_compared_with_each_other() {
     forget_leader(&mut reports[1]);
     reports[1].members[2].role = "leader".to_owned();
     assert_eq!(labels(reports), "leaders feature_levels");
-    assert_eq!(
-        checks(|report| report.members[2].role = "learner".to_owned()),
-        "voters"
-    );
+    assert_eq!(checks(|report| report.members[2].role = "learner".to_owned()), "voters");
 }
 
 #[test]
@@ -422,10 +358,7 @@ fn a_restore_and_a_snapshot_job_are_no_findings() {
     let restored = checks(|report| {
         (report.revision, report.compact_revision) = (1 << 50, (1 << 50) - 999_999);
         report.backup.scheduled_time_ms = None;
-        report.backup.snapshot = Some(Snapshot {
-            time_ms: NOW_MS,
-            ..Snapshot::default()
-        });
+        report.backup.snapshot = Some(Snapshot { time_ms: NOW_MS, ..Snapshot::default() });
     });
     assert_eq!(restored, "");
 }
@@ -443,13 +376,7 @@ fn a_port_is_open_unless_it_is_local_or_asks_who_connects() {
         ([false, true, true, false, true], "open_port"),
         ([false, true, true, true, false], ""),
     ] {
-        let [
-            is_local,
-            is_for_peers,
-            has_tls,
-            requires_certificate,
-            auth_enabled,
-        ] = flags;
+        let [is_local, is_for_peers, has_tls, requires_certificate, auth_enabled] = flags;
         let found = checks(|report| {
             report.auth_enabled = auth_enabled;
             report.listeners.push(Listener {
@@ -467,24 +394,15 @@ fn a_port_is_open_unless_it_is_local_or_asks_who_connects() {
 #[test]
 fn the_remedy_for_an_endpoint_names_the_certificate_that_failed() {
     for (cause, advice) in [
-        (
-            "invalid peer certificate: certificate expired: verification time 9 (UNIX)",
-            "Renew it",
-        ),
+        ("invalid peer certificate: certificate expired: verification time 9 (UNIX)", "Renew it"),
         (
             "invalid peer certificate: certificate not valid yet: verification time 9 (UNIX)",
             "correct the clock",
         ),
         ("invalid peer certificate: UnknownIssuer", "--cacert is the CA"),
-        (
-            "received fatal alert: CertificateExpired",
-            "--cert has not expired",
-        ),
+        ("received fatal alert: CertificateExpired", "--cert has not expired"),
         ("received fatal alert: UnknownCA", "--trusted-ca-file"),
-        (
-            "received fatal alert: ProtocolVersion",
-            "Check that the member runs",
-        ),
+        ("received fatal alert: ProtocolVersion", "Check that the member runs"),
         ("Connection refused (os error 111)", "Check that the member runs"),
     ] {
         let url = Url::parse("https://10.0.0.1:2379").unwrap();
@@ -547,24 +465,14 @@ fn a_distant_witness_is_no_finding_and_a_cluster_of_witnesses_is_a_fault() {
         for report in &mut reports {
             (report.members[2].is_witness, report.members[2].round_trip_us) = (true, Some(round_trip_us));
         }
-        let unchecked = vec![(
-            reports[0].members[2].clone(),
-            "it advertises no client URL".to_owned(),
-        )];
-        let findings = diagnose(&ClusterReports {
-            reports,
-            unchecked,
-            ..ClusterReports::default()
-        });
+        let unchecked = vec![(reports[0].members[2].clone(), "it advertises no client URL".to_owned())];
+        let findings = diagnose(&ClusterReports { reports, unchecked, ..ClusterReports::default() });
         findings.into_iter().map(|found| found.check).collect::<Vec<_>>()
     };
     assert_eq!(with_witness(349_999), [""; 0]);
     assert_eq!(with_witness(350_000), ["slow_link"; 2]);
     let mut reports = cluster("abc");
-    reports
-        .iter_mut()
-        .flat_map(|report| &mut report.members)
-        .for_each(|member| member.is_witness = true);
+    reports.iter_mut().flat_map(|report| &mut report.members).for_each(|member| member.is_witness = true);
     assert_eq!(labels(reports), "only_witnesses!");
 }
 
@@ -603,19 +511,13 @@ fn a_healthy_replica_far_away_is_no_finding() {
 
 #[test]
 fn a_replica_that_votes_or_keeps_kubeadm_from_joining_gets_advice() {
-    assert_eq!(
-        checks(|report| report.members[2].has_replica_flag = true),
-        "voting_replica"
-    );
+    assert_eq!(checks(|report| report.members[2].has_replica_flag = true), "voting_replica");
     for (is_used_by_kubernetes, limit, expected) in [(true, 1, "max_learners"), (true, 2, ""), (false, 1, "")]
     {
         let mut reports = with_replica(0);
         for report in &mut reports {
             report.max_learners = limit;
-            report.quotas = Quotas {
-                is_used_by_kubernetes,
-                ..Quotas::default()
-            };
+            report.quotas = Quotas { is_used_by_kubernetes, ..Quotas::default() };
         }
         assert_eq!(labels(reports), expected);
     }
@@ -657,9 +559,7 @@ fn with_failed_dials(ids: &str, dials: &str, error: &str) -> Vec<Report> {
         for member in &mut report.members {
             member.peer_urls = vec![member.id.clone()];
         }
-        let targets = dials
-            .split_whitespace()
-            .filter_map(|dial| dial.strip_prefix(&report.member_id));
+        let targets = dials.split_whitespace().filter_map(|dial| dial.strip_prefix(&report.member_id));
         let failed = targets.map(|to| FailedDial {
             member_id: to.to_owned(),
             url: to.to_owned(),
@@ -680,11 +580,7 @@ fn failed_test_dials_are_put_on_the_member_that_has_the_fault() {
         ("ca cb ac bc", "new_connections!c"),
         ("ab cb ac bc", "new_connections!b new_connections!c"),
     ] {
-        assert_eq!(
-            labels(with_failed_dials("abc", dials, "timed out")),
-            expected,
-            "{dials}"
-        );
+        assert_eq!(labels(with_failed_dials("abc", dials, "timed out")), expected, "{dials}");
     }
     let mut cut_off = with_failed_dials("abc", "ac bc", "timed out");
     fail(&mut cut_off, "*c c*", "");
@@ -722,20 +618,14 @@ fn a_clients_certificate_is_named_once_until_any_member_has_seen_its_successor()
     let texts = |tables: [Vec<ClientCertificate>; 3]| {
         let mut reports = cluster("abc");
         for (report, entries) in reports.iter_mut().zip(tables) {
-            report.client_certificates = ClientCertificates {
-                entries,
-                is_complete: true,
-            };
+            report.client_certificates = ClientCertificates { entries, is_complete: true };
         }
         let found = findings(reports);
         assert!(found.iter().all(|finding| finding.severity != Fault));
         found.into_iter().map(|finding| finding.text).collect::<Vec<_>>()
     };
-    let (open, closed, renewed) = (
-        entry("app", 12, 1, 50),
-        entry("app", 12, 0, 50),
-        entry("app", 300, 1, 10),
-    );
+    let (open, closed, renewed) =
+        (entry("app", 12, 1, 50), entry("app", 12, 0, 50), entry("app", 300, 1, 10));
     assert_eq!(
         texts([vec![open.clone()], vec![renewed.clone()], vec![open]]),
         ["The certificate of client \"app\" at 10.0.0.7 expires in 12 days (connected to a and c)."]

@@ -54,10 +54,7 @@ pub struct Reports {
 impl Reports {
     /// Reads the certificates.
     pub fn new(access: &Access) -> anyhow::Result<Self> {
-        Ok(Self {
-            dialer: Dialer::for_http(access).map_err(anyhow::Error::msg)?,
-            tokens: Mutex::default(),
-        })
+        Ok(Self { dialer: Dialer::for_http(access).map_err(anyhow::Error::msg)?, tokens: Mutex::default() })
     }
 
     /// See [`Dialer::set_server_hosts`].
@@ -139,21 +136,13 @@ impl Reports {
         let mut session = Ok(Bytes::new());
         for pb::AuthenticateRequest { name, password } in self.dialer.access.logins() {
             let post = Request::post(LOGIN_PATH).header(header::CONTENT_TYPE, "application/json");
-            session = exchange(
-                &self.dialer,
-                url,
-                post,
-                serde_json::to_vec(&Login { name, password })?,
-            )
-            .await;
+            session = exchange(&self.dialer, url, post, serde_json::to_vec(&Login { name, password })?).await;
             if session.is_ok() {
                 break;
             }
         }
         let Session { token } = serde_json::from_slice(&session?)?;
-        self.tokens
-            .lock()
-            .extend(token.clone().map(|token| (url.clone(), token)));
+        self.tokens.lock().extend(token.clone().map(|token| (url.clone(), token)));
         get(token.as_deref()).await
     }
 }
@@ -180,9 +169,7 @@ pub fn parse(json: &[u8]) -> anyhow::Result<Report> {
     const NO_REPORT: &str = "the response is no status report";
     let Head { version } = serde_json::from_slice(json).context(NO_REPORT)?;
     let mut report: Report = match serde_json::from_slice(json) {
-        Err(_) if is_too_old(&version) => bail!(TooOld {
-            version: bounded(version)
-        }),
+        Err(_) if is_too_old(&version) => bail!(TooOld { version: bounded(version) }),
         report => report.context(NO_REPORT)?,
     };
     report.problems = report.problems.into_iter().map(Problem::complete).collect();
@@ -196,14 +183,8 @@ pub async fn exchange(
     request: http::request::Builder,
     body: Vec<u8>,
 ) -> Result<Bytes, AnyError> {
-    let host = if url.is_tcp() {
-        url.authority()
-    } else {
-        "localhost"
-    };
-    let request = request
-        .header(header::HOST, host)
-        .body(Full::new(Bytes::from(body)))?;
+    let host = if url.is_tcp() { url.authority() } else { "localhost" };
+    let request = request.header(header::HOST, host).body(Full::new(Bytes::from(body)))?;
     let stream = dialer.clone().dial(url.clone()).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
     let receiving = async {
@@ -245,11 +226,7 @@ mod tests {
     fn a_report_of_the_previous_release_gets_the_advice_of_this_one() {
         let mut json = serde_json::to_value(Report::default()).unwrap();
         json.as_object_mut().unwrap().remove("reads").unwrap();
-        json["database"]
-            .as_object_mut()
-            .unwrap()
-            .remove("largest_prefix")
-            .unwrap();
+        json["database"].as_object_mut().unwrap().remove("largest_prefix").unwrap();
         json["problems"] = serde_json::json!([{
             "kind": "lag", "is_critical": false, "text": "Behind.",
             "parts": {"symptom": "Behind.", "remedy": null, "names_member": false},
@@ -257,11 +234,7 @@ mod tests {
         let problem = parse(json.to_string().as_bytes()).unwrap().problems.remove(0);
         let kind = problem.kind().unwrap();
         assert_eq!(
-            (
-                problem.severity.label(),
-                problem.remedy(),
-                problem.link.as_deref()
-            ),
+            (problem.severity.label(), problem.remedy(), problem.link.as_deref()),
             ("FAULT", kind.remedy(), Some(kind.link()))
         );
     }
@@ -274,10 +247,7 @@ mod tests {
         for json in [&format!(r#"{{"version": "{PREVIOUS_RELEASE}"}}"#), "{}", "<html>"] {
             assert_eq!(error(json).to_string(), "the response is no status report");
         }
-        let whole = Report {
-            version: "0.9.0".to_owned(),
-            ..Report::default()
-        };
+        let whole = Report { version: "0.9.0".to_owned(), ..Report::default() };
         assert!(parse(&serde_json::to_vec(&whole).unwrap()).is_ok());
     }
 }

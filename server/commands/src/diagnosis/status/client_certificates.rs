@@ -29,12 +29,7 @@ pub fn in_use<'a>(reports: &[&'a Report]) -> Vec<InUse<'a>> {
     });
     let program = |entry: &'a ClientCertificate| (&entry.common_name, &entry.address);
     let identity = |entry: &'a ClientCertificate| {
-        (
-            entry.expiry_ms,
-            &entry.common_name,
-            &entry.issuer,
-            &entry.issuer_key_id,
-        )
+        (entry.expiry_ms, &entry.common_name, &entry.issuer, &entry.issuer_key_id)
     };
     let mut newest = BTreeMap::new();
     for (_, entry) in entries.clone() {
@@ -54,8 +49,7 @@ pub fn in_use<'a>(reports: &[&'a Report]) -> Vec<InUse<'a>> {
             addresses: BTreeSet::new(),
             members: BTreeSet::new(),
         });
-        used.addresses
-            .insert(entry.address.as_deref().unwrap_or("a Unix socket"));
+        used.addresses.insert(entry.address.as_deref().unwrap_or("a Unix socket"));
         used.members.extend(is_open.then_some(member));
     }
     merged.into_values().collect()
@@ -64,29 +58,16 @@ pub fn in_use<'a>(reports: &[&'a Report]) -> Vec<InUse<'a>> {
 impl InUse<'_> {
     /// Returns a phrase such as `client "app" at 10.0.0.7`.
     pub fn client(&self) -> String {
-        let mut places: Vec<_> = self
-            .addresses
-            .iter()
-            .take(ADDRESSES_MAX)
-            .map(|address| (*address).to_owned())
-            .collect();
+        let mut places: Vec<_> =
+            self.addresses.iter().take(ADDRESSES_MAX).map(|address| (*address).to_owned()).collect();
         let further = self.addresses.len() - places.len();
         places.extend((further > 0).then(|| format!("{further} more")));
-        format!(
-            "client \"{}\" at {}",
-            readable(&self.certificate.common_name),
-            listed(&places)
-        )
+        format!("client \"{}\" at {}", readable(&self.certificate.common_name), listed(&places))
     }
 
     /// Returns a phrase such as `connected to m1 and m3`.
     pub fn connections(&self) -> String {
-        match self
-            .members
-            .iter()
-            .map(|name| (*name).to_owned())
-            .collect::<Vec<_>>()
-        {
+        match self.members.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>() {
             members if members.is_empty() => "connected within the last day".to_owned(),
             members => format!("connected to {}", listed(&members)),
         }

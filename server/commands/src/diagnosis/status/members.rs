@@ -28,12 +28,7 @@ pub(crate) async fn fetch_from_member(
     // be sent in the clear.
     let needs_tls = reports.endpoints().iter().all(Url::is_tls);
     let mut cause = "it advertises no client URL".to_owned();
-    for url in member
-        .client_urls
-        .iter()
-        .take(URLS_MAX)
-        .filter_map(|url| Url::parse(url).ok())
-    {
+    for url in member.client_urls.iter().take(URLS_MAX).filter_map(|url| Url::parse(url).ok()) {
         if needs_tls && !url.is_tls() {
             cause = format!("{url} has no TLS");
             continue;
@@ -45,10 +40,9 @@ pub(crate) async fn fetch_from_member(
             Ok(report) if report.cluster_id != cluster_id && has_peer_urls_of(&report, member) => {
                 return Ok((report, url));
             }
-            Ok(report) => format!(
-                "{url} leads to member {} of cluster {}",
-                report.member_id, report.cluster_id
-            ),
+            Ok(report) => {
+                format!("{url} leads to member {} of cluster {}", report.member_id, report.cluster_id)
+            }
             Err(NoReport::Waits(wait)) => return Err(Missing::Waits(Box::new(url), wait)),
             Err(cause) => format!("{url}: {cause}"),
         };
@@ -63,10 +57,7 @@ pub(crate) fn ids(report: &Report) -> (&str, &str) {
 
 /// Whether the member that has written `report` has the peer URLs of `member`.
 fn has_peer_urls_of(report: &Report, member: &Member) -> bool {
-    let mut own = report
-        .members
-        .iter()
-        .filter(|listed| listed.id == report.member_id);
+    let mut own = report.members.iter().filter(|listed| listed.id == report.member_id);
     own.any(|own| !own.peer_urls.is_empty() && own.peer_urls == member.peer_urls)
 }
 

@@ -70,8 +70,5 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
 fn json_with_loads(report: &[u8], loads: &[load::Load]) -> anyhow::Result<String> {
     let mut document: serde_json::Map<_, _> = serde_json::from_slice(report)?;
     document.insert("loads".to_owned(), serde_json::to_value(loads)?);
-    Ok(format!(
-        "{}\n",
-        json_for_terminal(&serde_json::to_string(&document)?)
-    ))
+    Ok(format!("{}\n", json_for_terminal(&serde_json::to_string(&document)?)))
 }

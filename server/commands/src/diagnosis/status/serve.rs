@@ -41,14 +41,10 @@ struct Site {
 pub(super) async fn serve(reports: Reports, port: u16) -> Result<(), CommandError> {
     parse(&reports.first("").await?)?;
     let cannot_listen = |error| format!("cannot listen on 127.0.0.1:{port}: {error}");
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-        .await
-        .map_err(cannot_listen)?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(cannot_listen)?;
     let address = listener.local_addr().map_err(cannot_listen)?;
     let secret = format!("{:032x}", rand::random::<u128>());
-    print(&format!(
-        "The status page is at http://{address}/{secret}/status\nCtrl-C stops it.\n"
-    ))?;
+    print(&format!("The status page is at http://{address}/{secret}/status\nCtrl-C stops it.\n"))?;
     let site = Arc::new(Site { reports, secret });
     let mut connections = JoinSet::new();
     loop {
@@ -76,17 +72,11 @@ impl Site {
     }
 
     async fn answer(&self, request: &Request<()>) -> Reply {
-        let host = request
-            .headers()
-            .get(header::HOST)
-            .and_then(|host| host.to_str().ok());
+        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         // Any port is accepted, so that the page can be reached through a tunnel.
         let name = host.map(|host| host.rsplit_once(':').map_or(host, |(name, _)| name));
         if !matches!(name, Some("127.0.0.1" | "localhost" | "[::1]")) {
-            return failure(
-                StatusCode::MISDIRECTED_REQUEST,
-                "the host must be 127.0.0.1 or localhost",
-            );
+            return failure(StatusCode::MISDIRECTED_REQUEST, "the host must be 127.0.0.1 or localhost");
         }
         let path = request.uri().path().strip_prefix('/').unwrap_or_default();
         let (secret, path) = path.split_at(path.find('/').unwrap_or(path.len()));
@@ -99,12 +89,7 @@ impl Site {
                 if let Err(error) = parse_prefix(query.first("prefix")) {
                     return failure(StatusCode::BAD_REQUEST, &error);
                 }
-                match self
-                    .reports
-                    .first(query.first("prefix"))
-                    .await
-                    .and_then(|json| parse(&json))
-                {
+                match self.reports.first(query.first("prefix")).await.and_then(|json| parse(&json)) {
                     Ok(report) => json(StatusCode::OK, &report),
                     Err(cause) => failure(StatusCode::BAD_GATEWAY, &format!("{cause:#}")),
                 }

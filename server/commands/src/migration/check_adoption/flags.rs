@@ -21,12 +21,9 @@ impl Item {
     /// Returns the name of the flag that it stands for.
     fn name(&self) -> String {
         match self {
-            Self::Flag(words) => words[0]
-                .trim_start_matches('-')
-                .split('=')
-                .next()
-                .unwrap_or_default()
-                .to_owned(),
+            Self::Flag(words) => {
+                words[0].trim_start_matches('-').split('=').next().unwrap_or_default().to_owned()
+            }
             Self::Variable(name, _) => as_flag(name.trim_start_matches("ETCD_")),
         }
     }
@@ -41,13 +38,10 @@ fn as_flag(text: &str) -> String {
 pub(super) fn check(arguments: &[String], environment: &[(String, String)]) -> (Option<Config>, Vec<String>) {
     let words = arguments
         .chunk_by(|flag, next| flag.starts_with('-') && !flag.contains('=') && !next.starts_with('-'));
-    let variables = environment
-        .iter()
-        .filter(|(name, _)| name.starts_with("ETCD_") || name.starts_with("KELSON_"));
+    let variables =
+        environment.iter().filter(|(name, _)| name.starts_with("ETCD_") || name.starts_with("KELSON_"));
     let variables = variables.map(|(name, value)| Item::Variable(name.clone(), value.clone()));
-    let mut items: Vec<Item> = variables
-        .chain(words.map(|words| Item::Flag(words.to_vec())))
-        .collect();
+    let mut items: Vec<Item> = variables.chain(words.map(|words| Item::Flag(words.to_vec()))).collect();
     let mut mistakes = Vec::new();
     while mistakes.len() < MISTAKES_MAX {
         let mistake = match load(&items) {
@@ -60,9 +54,8 @@ pub(super) fn check(arguments: &[String], environment: &[(String, String)]) -> (
             as_flag(&mistake).contains(&items[*place].name())
                 && !load(&without(*place)).is_err_and(|Mistake(next)| next == mistake)
         };
-        let culprit = removable()
-            .find(is_named)
-            .or_else(|| removable().find(|place| load(&without(*place)).is_ok()));
+        let culprit =
+            removable().find(is_named).or_else(|| removable().find(|place| load(&without(*place)).is_ok()));
         mistakes.push(mistake.clone());
         let Some(place) = culprit else { break };
         items = without(place);
@@ -107,13 +100,7 @@ mod tests {
         let (config, mistakes) = check(&arguments, &environment);
         let expected = ["no-such", "heartbeat-interval", "ETCD_SNAPSHOT_COUNT", "--proxy"];
         assert_eq!(mistakes.len(), expected.len(), "{mistakes:?}");
-        assert!(
-            mistakes
-                .iter()
-                .zip(expected)
-                .all(|(mistake, name)| mistake.contains(name)),
-            "{mistakes:?}"
-        );
+        assert!(mistakes.iter().zip(expected).all(|(mistake, name)| mistake.contains(name)), "{mistakes:?}");
         assert_eq!(config.unwrap().data_dir, std::path::Path::new("/d"));
     }
 

@@ -40,17 +40,10 @@ pub async fn compare(members: &[u64], ask: impl AsyncFn(u64, i64) -> Option<Hash
             continue;
         };
         rounds += 1;
-        let mut groups = BTreeMap::from([(
-            pivot_hash.compact_revision,
-            BTreeMap::from([(pivot, pivot_hash.hash)]),
-        )]);
+        let mut groups =
+            BTreeMap::from([(pivot_hash.compact_revision, BTreeMap::from([(pivot, pivot_hash.hash)]))]);
         for &id in members.iter().filter(|id| **id != pivot) {
-            if let Some(Hash {
-                compact_revision,
-                hash,
-                ..
-            }) = ask(id, pivot_hash.revision).await
-            {
+            if let Some(Hash { compact_revision, hash, .. }) = ask(id, pivot_hash.revision).await {
                 groups.entry(compact_revision).or_default().insert(id, hash);
             }
         }
@@ -70,25 +63,16 @@ pub async fn compare(members: &[u64], ask: impl AsyncFn(u64, i64) -> Option<Hash
             uncompared.retain(|id| !group.contains_key(id));
             if !is_equal {
                 let difference = Some(describe(pivot_hash.revision, &group));
-                return Outcome {
-                    difference,
-                    uncompared,
-                };
+                return Outcome { difference, uncompared };
             }
         }
         pivots.retain(|id| uncompared.contains(id));
     }
-    Outcome {
-        difference: None,
-        uncompared,
-    }
+    Outcome { difference: None, uncompared }
 }
 
 fn describe(revision: i64, hashes: &BTreeMap<u64, u64>) -> String {
-    let hashes: Vec<_> = hashes
-        .iter()
-        .map(|(id, hash)| format!("member {id:x} has {hash}"))
-        .collect();
+    let hashes: Vec<_> = hashes.iter().map(|(id, hash)| format!("member {id:x} has {hash}")).collect();
     format!(
         "the members' data differs at revision {revision} ({}); the move keeps the keys that most voters have, and waits \
          if there is a tie, so replace the damaged member first",
@@ -117,18 +101,12 @@ mod tests {
             })
         };
         let outcome = futures::FutureExt::now_or_never(compare(&[1, 2, 3], ask)).unwrap();
-        (
-            outcome.difference.is_some(),
-            outcome.uncompared.into_iter().collect(),
-        )
+        (outcome.difference.is_some(), outcome.uncompared.into_iter().collect())
     }
 
     #[test]
     fn lag_compaction_and_silence_are_no_difference() {
-        assert_eq!(
-            outcome(|id, requests| Some(((10 * id + requests).cast_signed(), 5, 0))),
-            (false, vec![])
-        );
+        assert_eq!(outcome(|id, requests| Some(((10 * id + requests).cast_signed(), 5, 0))), (false, vec![]));
         let compacting = |_, requests| Some((50, if requests < 2 { 5 } else { 40 }, 0));
         assert_eq!(outcome(compacting), (false, vec![]));
         let behind = |id, _| Some(if id == 2 { (20, 5, 0) } else { (50, 40, 0) });
@@ -139,10 +117,7 @@ mod tests {
 
     #[test]
     fn a_difference_counts_once_it_is_confirmed() {
-        assert_eq!(
-            outcome(|_, requests| Some((50, 5, u64::from(requests == 1)))),
-            (false, vec![])
-        );
+        assert_eq!(outcome(|_, requests| Some((50, 5, u64::from(requests == 1)))), (false, vec![]));
         let lagging = |id, _| Some(if id == 2 { (20, 5, 1) } else { (50, 5, 0) });
         assert_eq!(outcome(lagging), (true, vec![]));
         assert_eq!(outcome(|id, _| (id != 3).then_some((50, 5, id))), (true, vec![3]));

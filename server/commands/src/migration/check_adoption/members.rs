@@ -35,31 +35,20 @@ pub(super) async fn survey(
 ) -> MemberFindings {
     let summary = source.summary();
     let members = source.members.list();
-    let probes = join_all(
-        members
-            .iter()
-            .map(|member| find(member, summary.cluster_id, transport)),
-    )
-    .await;
-    let etcds = members
-        .iter()
-        .zip(&probes)
-        .filter_map(|(member, probe)| match probe {
-            Ok((url, Some(Software::Etcd(_)))) => Some((member.id, *url)),
-            _ => None,
-        });
+    let probes = join_all(members.iter().map(|member| find(member, summary.cluster_id, transport))).await;
+    let etcds = members.iter().zip(&probes).filter_map(|(member, probe)| match probe {
+        Ok((url, Some(Software::Etcd(_)))) => Some((member.id, *url)),
+        _ => None,
+    });
     let urls: std::collections::BTreeMap<_, _> = etcds.collect();
     let ids: Vec<_> = urls.keys().copied().collect();
     let mut outcome = hashes::Outcome::default();
     if compares_hashes && ids.len() > 1 {
-        outcome = hashes::compare(&ids, async |id, revision| {
-            peer::hash(transport, urls[&id], revision).await
-        })
-        .await;
+        outcome =
+            hashes::compare(&ids, async |id, revision| peer::hash(transport, urls[&id], revision).await)
+                .await;
     }
-    let is_voter = members
-        .iter()
-        .any(|member| member.id == summary.member_id && !member.is_learner);
+    let is_voter = members.iter().any(|member| member.id == summary.member_id && !member.is_learner);
     let own_log_end = is_voter.then_some((summary.member_id, summary.end));
     let releases = probes.iter().filter_map(|probe| match probe {
         Ok((_, Some(Software::Etcd(version)))) => Release::parse(version),
@@ -98,10 +87,7 @@ pub(super) async fn survey(
             }
             Ok((_, Some(Software::Kelson(..)))) => "Kelson, running".to_owned(),
         };
-        survey.notes.push(format!(
-            "member {id:x} ({}): {software_text}",
-            member.peer_urls.join(",")
-        ));
+        survey.notes.push(format!("member {id:x} ({}): {software_text}", member.peer_urls.join(",")));
     }
     survey
 }

@@ -98,12 +98,8 @@ struct Report {
 
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let compares_hashes = true;
-    let Report {
-        findings,
-        auth_warning,
-        notes,
-        ..
-    } = check(&arguments.operands, &arguments.environment, compares_hashes);
+    let Report { findings, auth_warning, notes, .. } =
+        check(&arguments.operands, &arguments.environment, compares_hashes);
 
     for note in notes {
         print(&format!("{}\n", printable(&note)))?;
@@ -112,10 +108,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         print(&format!("warning: {AUTH}: {}\n", printable(&warning)))?;
     }
     print(&render(&findings))?;
-    if findings
-        .iter()
-        .all(|(_, problems)| problems.as_ref().is_some_and(Vec::is_empty))
-    {
+    if findings.iter().all(|(_, problems)| problems.as_ref().is_some_and(Vec::is_empty)) {
         Ok(())
     } else {
         Err(CommandError::Reported)
@@ -127,31 +120,15 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
 pub fn findings_without_hashes(arguments: &[String], environment: &[(String, String)]) -> Vec<Finding> {
     let compares_hashes = false;
     let report = check(arguments, environment, compares_hashes);
-    let finding = |topic: &str, severity, text| Finding {
-        topic: topic.to_owned(),
-        severity,
-        text,
-    };
+    let finding = |topic: &str, severity, text| Finding { topic: topic.to_owned(), severity, text };
     let mut findings = Vec::new();
     for (topic, problems) in report.findings {
         for text in problems.into_iter().flatten() {
             let is_expiry = report.expiries.contains(&text);
-            findings.push(finding(
-                topic,
-                if is_expiry {
-                    Severity::Expiry
-                } else {
-                    Severity::Problem
-                },
-                text,
-            ));
+            findings.push(finding(topic, if is_expiry { Severity::Expiry } else { Severity::Problem }, text));
         }
     }
-    findings.extend(
-        report
-            .auth_warning
-            .map(|text| finding(AUTH, Severity::Warning, text)),
-    );
+    findings.extend(report.auth_warning.map(|text| finding(AUTH, Severity::Warning, text)));
     findings
 }
 
@@ -163,11 +140,9 @@ fn render(findings: &Findings) -> String {
         match problems.as_deref() {
             None => lines.push(format!("{topic}: not checked\n")),
             Some([]) => passed.push(*topic),
-            Some(problems) => lines.extend(
-                problems
-                    .iter()
-                    .map(|problem| format!("{topic}: {}\n", printable(problem))),
-            ),
+            Some(problems) => {
+                lines.extend(problems.iter().map(|problem| format!("{topic}: {}\n", printable(problem))))
+            }
         }
     }
     lines.extend((!passed.is_empty()).then(|| format!("{}: ok\n", passed.join(", "))));
@@ -179,41 +154,25 @@ fn check(arguments: &[String], environment: &[(String, String)], compares_hashes
     let mut findings = vec![("flags", Some(problems))];
     let Some(config) = config else {
         findings.push(("certificates, data, members, hashes, free space", None));
-        return Report {
-            findings,
-            ..Report::default()
-        };
+        return Report { findings, ..Report::default() };
     };
     // Self-signed certificates are generated here, and not in etcd's directory.
     let scratch = tempfile::tempdir();
     let mut expiries = Vec::new();
     let (transport, problems) = match &scratch {
         Ok(scratch) => certificates(&config, scratch.path(), &mut expiries),
-        Err(error) => (
-            None,
-            vec![format!("cannot create a temporary directory: {error}")],
-        ),
+        Err(error) => (None, vec![format!("cannot create a temporary directory: {error}")]),
     };
     findings.push((CERTIFICATES, Some([problems, expiries.clone()].concat())));
     let (source, problems) = data(&config);
     findings.push(("data", Some(problems)));
     let source = source.as_ref();
-    let survey = source
-        .zip(transport)
-        .map(|(source, transport)| survey(source, &transport, compares_hashes));
+    let survey = source.zip(transport).map(|(source, transport)| survey(source, &transport, compares_hashes));
     findings.push(("members", survey.as_ref().map(|survey| survey.problems.clone())));
-    findings.push((
-        "hashes",
-        survey
-            .as_ref()
-            .map(|survey| survey.difference.clone().into_iter().collect()),
-    ));
+    findings.push(("hashes", survey.as_ref().map(|survey| survey.difference.clone().into_iter().collect())));
     findings.push(("free space", source.map(|source| space(&config, source))));
     if let Some(path) = &config.shadow_dir {
-        findings.push((
-            "shadow",
-            source.map(|source| shadow_problem(path, source).into_iter().collect()),
-        ));
+        findings.push(("shadow", source.map(|source| shadow_problem(path, source).into_iter().collect())));
     }
     let survey = survey.unwrap_or_default();
     Report {
@@ -291,31 +250,21 @@ fn data(config: &Config) -> (Option<Source>, Vec<String>) {
         Ok(source) => source,
         Err(fault) => return (None, vec![fault.to_string()]),
     };
-    let mut problems: Vec<_> = adoption::check_paths(config)
-        .err()
-        .map(|fault| fault.to_string())
-        .into_iter()
-        .collect();
+    let mut problems: Vec<_> =
+        adoption::check_paths(config).err().map(|fault| fault.to_string()).into_iter().collect();
     for directory in [&config.data_dir].into_iter().chain(&config.wal_dir) {
         if let Err(error) = rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) {
             problems.push(Fault::io("write to", directory, error.into()).to_string());
         }
     }
-    problems.extend(
-        source
-            .has_v2_keys
-            .then(|| format!("{V2_KEYS}. {V2_KEYS_DELETED}")),
-    );
+    problems.extend(source.has_v2_keys.then(|| format!("{V2_KEYS}. {V2_KEYS_DELETED}")));
     (Some(source), problems)
 }
 
 fn survey(source: &Source, transport: &PeerTransport, compares_hashes: bool) -> MemberFindings {
     match Runtime::new() {
         Ok(runtime) => runtime.block_on(members::survey(source, transport, compares_hashes)),
-        Err(cause) => MemberFindings {
-            problems: vec![cause],
-            ..MemberFindings::default()
-        },
+        Err(cause) => MemberFindings { problems: vec![cause], ..MemberFindings::default() },
     }
 }
 
@@ -342,9 +291,7 @@ fn space(config: &Config, source: &Source) -> Vec<String> {
         }),
         Err(error) => Some(Fault::io("measure", path, error).to_string()),
     };
-    wal.chain([(&config.data_dir, copy_bytes + SPARE_BYTES)])
-        .filter_map(problem)
-        .collect()
+    wal.chain([(&config.data_dir, copy_bytes + SPARE_BYTES)]).filter_map(problem).collect()
 }
 
 /// Returns why an adoption would ignore the shadow's copy in `path`, or `None` if it would use that copy.

@@ -80,21 +80,14 @@ impl Etcd {
 
     pub(super) fn status(&self) -> Result<pb::StatusResponse, Interruption> {
         let mut client = self.maintenance();
-        let response = self.call(
-            self.timeout,
-            client.status(self.client.request(pb::StatusRequest {})),
-        )?;
+        let response = self.call(self.timeout, client.status(self.client.request(pb::StatusRequest {})))?;
         Ok(response.into_inner())
     }
 
     /// Returns the hash at `revision`, or at the current one for 0. Returns `None` if it is compacted.
     pub(super) fn hash(&self, revision: u64) -> Result<Option<pb::HashKvResponse>, Interruption> {
-        let request = self.client.request(pb::HashKvRequest {
-            revision: revision.cast_signed(),
-        });
-        self.call(SCAN_TIMEOUT, async {
-            unless_compacted(self.maintenance().hash_kv(request).await)
-        })
+        let request = self.client.request(pb::HashKvRequest { revision: revision.cast_signed() });
+        self.call(SCAN_TIMEOUT, async { unless_compacted(self.maintenance().hash_kv(request).await) })
     }
 
     /// Returns up to `limit` keys from `key` to `end` at `revision`; `None` if it is compacted.
@@ -114,17 +107,13 @@ impl Etcd {
             ..Default::default()
         });
         let mut client = KvClient::new(self.client.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        self.call(self.timeout, async {
-            unless_compacted(client.range(request).await)
-        })
+        self.call(self.timeout, async { unless_compacted(client.range(request).await) })
     }
 
     pub(super) fn snapshot(&self) -> Result<Streaming<pb::SnapshotResponse>, Interruption> {
         let mut client = self.maintenance();
-        let response = self.call(
-            SCAN_TIMEOUT,
-            client.snapshot(self.client.request(pb::SnapshotRequest {})),
-        )?;
+        let response =
+            self.call(SCAN_TIMEOUT, client.snapshot(self.client.request(pb::SnapshotRequest {})))?;
         Ok(response.into_inner())
     }
 
@@ -139,9 +128,7 @@ impl Etcd {
                 ..Default::default()
             })),
         };
-        let request = self
-            .client
-            .request(stream::iter([create]).chain(stream::pending()));
+        let request = self.client.request(stream::iter([create]).chain(stream::pending()));
         let mut client =
             WatchClient::new(self.client.channel()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Ok(self.call(self.timeout, client.watch(request))?.into_inner())
@@ -165,9 +152,8 @@ impl Etcd {
     /// Waits for `length`, which may be zero to check for a signal.
     pub(super) fn pause(&self, length: Duration) -> Result<(), Interruption> {
         if !length.is_zero() {
-            let _stopped_or_elapsed = self
-                .runtime
-                .block_on(async { tokio::time::timeout(length, self.stop.cancelled()).await });
+            let _stopped_or_elapsed =
+                self.runtime.block_on(async { tokio::time::timeout(length, self.stop.cancelled()).await });
         }
         match self.stop.is_cancelled() {
             true => Err(Interruption::Signal),
@@ -192,10 +178,7 @@ impl Etcd {
 
 /// Returns the cluster id and the member id in `status`.
 pub(super) fn ids_of(status: &pb::StatusResponse) -> (u64, u64) {
-    status
-        .header
-        .as_ref()
-        .map_or((0, 0), |header| (header.cluster_id, header.member_id))
+    status.header.as_ref().map_or((0, 0), |header| (header.cluster_id, header.member_id))
 }
 
 /// Returns the revision in a response's `header`.
@@ -215,9 +198,9 @@ fn classify(status: &Status) -> Interruption {
     // Releases differ in the codes of these.
     let denials = ["authentication failed", "permission denied", "user name is empty"];
     match denials.iter().any(|denial| status.message().contains(denial)) {
-        true => Interruption::Denied(format!(
-            "{cause} (--user or --cert must name a user with the root role)"
-        )),
+        true => {
+            Interruption::Denied(format!("{cause} (--user or --cert must name a user with the root role)"))
+        }
         false => Interruption::Unavailable(cause),
     }
 }

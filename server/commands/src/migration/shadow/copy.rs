@@ -61,17 +61,8 @@ fn convert(snapshot: &Path, database: &Path) -> Result<Replay, Fault> {
     let source = Database::open(&ReadOnlyDisk::new(), snapshot)?;
     source.verify_digest(&mut progress("verifying", source.bytes()))?;
     // etcd 3.4 stores no term. No later entry has a lower one than this.
-    let position = LogPosition {
-        term: 1,
-        index: source.header().consistent_index,
-    };
-    Replay::import(
-        &source,
-        position,
-        database,
-        LEASE_TTL_MIN,
-        &mut progress("converting", source.bytes()),
-    )
+    let position = LogPosition { term: 1, index: source.header().consistent_index };
+    Replay::import(&source, position, database, LEASE_TTL_MIN, &mut progress("converting", source.bytes()))
 }
 
 /// Returns a function that shows how many of `total` bytes are done: as a bar on a terminal, and else in

@@ -89,9 +89,7 @@ impl Events {
     /// Describes the revision after the copy's last, which only etcd has.
     pub(super) fn describe_next(&mut self, etcd: &Etcd, index: u64) -> Result<Option<String>, Interruption> {
         let revision = self.through + 1;
-        Ok(self
-            .read(etcd, revision, index)?
-            .map(|theirs| describe(revision, &[], &theirs)))
+        Ok(self.read(etcd, revision, index)?.map(|theirs| describe(revision, &[], &theirs)))
     }
 
     /// Returns etcd's records of `revision`. Returns `None` if etcd has compacted it, which advances
@@ -151,8 +149,7 @@ impl Events {
                 let kv = kv.ok_or_else(|| {
                     Interruption::Unavailable("the watch has sent an invalid event".to_owned())
                 })?;
-                self.queue
-                    .push_back((kv.mod_revision.cast_unsigned(), kv.encode_to_vec().into()));
+                self.queue.push_back((kv.mod_revision.cast_unsigned(), kv.encode_to_vec().into()));
             }
             self.is_fragment = response.fragment;
             wait_start = Instant::now();
@@ -183,11 +180,7 @@ fn lacks_only_deletions(own: &[Bytes], theirs: &[Bytes]) -> bool {
 /// Describes the first difference between two lists of records at `revision`. It shows no value, which could
 /// be a secret.
 pub(super) fn describe(revision: u64, own: &[Bytes], theirs: &[Bytes]) -> String {
-    let place = own
-        .iter()
-        .zip(theirs)
-        .take_while(|(own, theirs)| own == theirs)
-        .count();
+    let place = own.iter().zip(theirs).take_while(|(own, theirs)| own == theirs).count();
     let [own, theirs] =
         [own, theirs].map(|records| records.get(place).and_then(|record| KeyValue::decode(record)));
     let show = |record: Option<KeyValue>| match record {
@@ -216,13 +209,7 @@ mod tests {
     use super::*;
 
     fn record(key: &[u8], version: i64, value: &[u8]) -> Bytes {
-        let kv = KeyValue {
-            key,
-            mod_revision: 7,
-            version,
-            value,
-            ..KeyValue::default()
-        };
+        let kv = KeyValue { key, mod_revision: 7, version, value, ..KeyValue::default() };
         kv.to_bytes()
     }
 
@@ -237,10 +224,7 @@ mod tests {
         assert!(
             text.contains(r#"key:"a""#) && text.ends_with("the values differ") && !text.contains("secret")
         );
-        assert!(lacks_only_deletions(
-            &[deletion.clone(), same.clone()],
-            std::slice::from_ref(&same)
-        ));
+        assert!(lacks_only_deletions(&[deletion.clone(), same.clone()], std::slice::from_ref(&same)));
         assert!(!lacks_only_deletions(&[deletion.clone(), same], &[deletion]));
     }
 }

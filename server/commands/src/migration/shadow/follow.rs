@@ -92,10 +92,7 @@ impl<'a> Shadow<'a> {
     /// Whether the copy may differ from etcd without a fault in Kelson's apply.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.doubt.is_some()
-            || self
-                .state
-                .anchor
-                .is_some_and(|anchor| !log::has_anchor(&self.options.etcd_wal_dir, anchor))
+            || self.state.anchor.is_some_and(|anchor| !log::has_anchor(&self.options.etcd_wal_dir, anchor))
     }
 
     /// Replays and compares until something interrupts it. Returns `Ok` if the WAL must be opened afresh.
@@ -181,11 +178,7 @@ impl<'a> Shadow<'a> {
                 self.guess((is_before_3_6 != self.has_guessed_wrong).then_some(*command))?
             }
             Err(doubt) => {
-                return Err(Interruption::Stale(format!(
-                    "entry {} {}",
-                    position.index,
-                    doubt.text()
-                )));
+                return Err(Interruption::Stale(format!("entry {} {}", position.index, doubt.text())));
             }
         };
         if let Some(Command::Compact { revision }) = command.as_ref().map(Command::inner) {
@@ -208,8 +201,7 @@ impl<'a> Shadow<'a> {
 
     /// Compares the events and any pending hash, and ends the doubt if they confirm the guess.
     fn compare(&mut self, etcd: &Etcd) -> Result<(), Interruption> {
-        self.events
-            .compare(etcd, &self.replay.reader, self.replay.index())?;
+        self.events.compare(etcd, &self.replay.reader, self.replay.index())?;
         if std::mem::take(&mut self.events.has_new_gap) && self.doubt.is_some() {
             self.doubt_needs_hash = true;
             self.hashes.scan_soon();
@@ -234,10 +226,8 @@ impl<'a> Shadow<'a> {
         let difference = if revision == own_revision {
             self.doubt.take_if(|_| !self.doubt_needs_hash);
             let compact_revision = compact_revision.map_or(-1, u64::cast_signed);
-            let missing_compaction = self
-                .hashes
-                .awaited_compaction()
-                .filter(|theirs| is_settled && *theirs > compact_revision);
+            let missing_compaction =
+                self.hashes.awaited_compaction().filter(|theirs| is_settled && *theirs > compact_revision);
             missing_compaction.map(|theirs| {
                 format!(
                     "revision {own_revision}: etcd is compacted at {theirs}, and Kelson at {compact_revision}"
@@ -271,9 +261,7 @@ impl<'a> Shadow<'a> {
         };
         let requests = self.metrics.found_equal();
         if std::mem::replace(&mut self.state.is_compared, true) {
-            say(&format!(
-                "revision {revision}: equal to etcd; {requests} requests replayed"
-            ));
+            say(&format!("revision {revision}: equal to etcd; {requests} requests replayed"));
         } else {
             self.save()?;
             say(&format!("copied revision {revision}: equal to etcd"));

@@ -86,16 +86,13 @@ impl<'a> Hashes<'a> {
 
     /// Asks etcd for the hash that is due, if any. Returns the revision at which it has been found equal.
     pub(super) fn ask(&mut self, etcd: &Etcd, store: &StoreReader) -> Result<Option<u64>, Interruption> {
-        let needs_scan = self
-            .equal_at
-            .is_none_or(|at| at.elapsed() >= self.options.scan_interval);
+        let needs_scan = self.equal_at.is_none_or(|at| at.elapsed() >= self.options.scan_interval);
         if needs_scan {
             // A scan that is due does not wait behind the hashes of compactions.
             self.compactions.clear();
         }
         // An alarm can make the copy refuse a compaction whose hash was noted.
-        self.compactions
-            .retain(|own| Some(own.hash_revision) <= store.compacted());
+        self.compactions.retain(|own| Some(own.hash_revision) <= store.compacted());
         let can_scan = needs_scan && Instant::now() >= self.next_scan;
         let has_question = can_scan || !self.compactions.is_empty();
         if self.pending_scan.is_some() || !has_question {
@@ -134,10 +131,8 @@ impl<'a> Hashes<'a> {
         // responds with the old hash that it has cached for that compaction. The second request names the
         // revision, and so gets a new hash.
         let compacted = store.compacted().map_or(-1, u64::cast_signed);
-        if let Some(header) = self
-            .pending_scan
-            .take_if(|theirs| theirs.compact_revision < compacted)
-            .map(|old| old.header)
+        if let Some(header) =
+            self.pending_scan.take_if(|theirs| theirs.compact_revision < compacted).map(|old| old.header)
         {
             let theirs = etcd.hash(revision_of(header.as_ref()))?;
             self.pending_scan = theirs.map(|theirs| pb::HashKvResponse { header, ..theirs });
@@ -160,10 +155,8 @@ impl<'a> Hashes<'a> {
             let has_revision = store.revision() >= revision_of(theirs.header.as_ref());
             compacted > theirs.compact_revision || (compacted == theirs.compact_revision && has_revision)
         };
-        let Some(theirs) = self
-            .pending_scan
-            .take_if(is_reached)
-            .filter(|theirs| theirs.compact_revision == compacted)
+        let Some(theirs) =
+            self.pending_scan.take_if(is_reached).filter(|theirs| theirs.compact_revision == compacted)
         else {
             return Ok(None);
         };
@@ -206,9 +199,7 @@ fn compare_auth(database: &Database, store: &StoreReader) -> Result<(), Interrup
     // Enabling auth does not raise its revision.
     let has_same_changes = (theirs.revision(), theirs.is_enabled()) == (own.revision(), own.is_enabled());
     if has_same_changes && *theirs != *own {
-        return Err(Interruption::Stale(
-            "etcd has stored a user or role in another way".to_owned(),
-        ));
+        return Err(Interruption::Stale("etcd has stored a user or role in another way".to_owned()));
     }
     Ok(())
 }

@@ -41,10 +41,8 @@ impl<'a> Log<'a> {
         anchor: Option<Anchor>,
     ) -> Result<Self, Interruption> {
         let lookbacks = LOOKBACKS.map(|entries| copied.saturating_sub(entries).max(1));
-        let mut fallbacks = anchor.map_or_else(
-            || [&[copied + 1][..], &lookbacks].concat(),
-            |anchor| vec![anchor.index],
-        );
+        let mut fallbacks =
+            anchor.map_or_else(|| [&[copied + 1][..], &lookbacks].concat(), |anchor| vec![anchor.index]);
         let first = fallbacks.pop().expect("both have an index");
         Ok(Self {
             directory,
@@ -91,13 +89,8 @@ impl<'a> Log<'a> {
                 self.fallbacks.clear();
                 return Ok(Some((position, payload)));
             }
-            if self
-                .expected
-                .is_some_and(|anchor| !anchor.admits(position, &payload))
-            {
-                return Err(Interruption::Stale(
-                    "etcd's log is not the one that was copied".to_owned(),
-                ));
+            if self.expected.is_some_and(|anchor| !anchor.admits(position, &payload)) {
+                return Err(Interruption::Stale("etcd's log is not the one that was copied".to_owned()));
             }
             self.found = Anchor::of(position, &payload).or(self.found);
         }

@@ -73,21 +73,11 @@ impl Metrics {
     fn render(&self) -> Bytes {
         let values = self.lock();
         let mut text = Text::default();
-        text.family(
-            "kelson_shadow_state",
-            "gauge",
-            "Whether the shadow is in this state.",
-        );
-        for (phase, name) in [
-            (Phase::Waiting, "waiting"),
-            (Phase::Copying, "copying"),
-            (Phase::Following, "following"),
-        ] {
-            text.sample(
-                "kelson_shadow_state",
-                &[("state", name)],
-                u8::from(values.phase == phase),
-            );
+        text.family("kelson_shadow_state", "gauge", "Whether the shadow is in this state.");
+        for (phase, name) in
+            [(Phase::Waiting, "waiting"), (Phase::Copying, "copying"), (Phase::Following, "following")]
+        {
+            text.sample("kelson_shadow_state", &[("state", name)], u8::from(values.phase == phase));
         }
         text.gauge("kelson_shadow_revision", "Revision of the copy.", values.revision);
         text.gauge(
@@ -105,25 +95,15 @@ impl Metrics {
             "Hash comparisons that were equal.",
             values.comparisons,
         );
-        text.counter(
-            "kelson_shadow_requests_total",
-            "Requests that were replayed.",
-            values.requests,
-        );
-        text.counter(
-            "kelson_shadow_copies_total",
-            "Copies that were begun.",
-            values.copies,
-        );
+        text.counter("kelson_shadow_requests_total", "Requests that were replayed.", values.requests);
+        text.counter("kelson_shadow_copies_total", "Copies that were begun.", values.copies);
         text.finish().into()
     }
 }
 
 pub(super) async fn bind(url: &Url) -> anyhow::Result<TcpListener> {
     let address = url.listen_address().map_err(anyhow::Error::msg)?.to_string();
-    TcpListener::bind(&address)
-        .await
-        .with_context(|| format!("listen tcp {address}"))
+    TcpListener::bind(&address).await.with_context(|| format!("listen tcp {address}"))
 }
 
 /// Serves `/metrics` for ever.
@@ -150,9 +130,7 @@ pub(super) async fn serve(listener: TcpListener, metrics: Arc<Metrics>) {
             }
             std::future::ready(Ok::<_, Infallible>(response))
         });
-        let serving = http1::Builder::new()
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(socket), respond);
+        let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), respond);
         connections.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, serving));
     }
 }

@@ -35,9 +35,7 @@ impl Options {
     pub(super) fn of(arguments: &Arguments) -> Result<Self, CommandError> {
         let etcd_data_dir: PathBuf = arguments.required("etcd-data-dir", plain)?;
         Ok(Self {
-            etcd_wal_dir: arguments
-                .path("etcd-wal-dir")
-                .unwrap_or_else(|| etcd_data_dir.join("member/wal")),
+            etcd_wal_dir: arguments.path("etcd-wal-dir").unwrap_or_else(|| etcd_data_dir.join("member/wal")),
             etcd_data_dir,
             data_dir: arguments.required("data-dir", plain)?,
             metrics_urls: arguments.list("listen-metrics-urls", |text| match Url::parse(text)? {

@@ -48,15 +48,8 @@ pub(super) fn run(options: &Options, etcd: Etcd, metrics: &Metrics) -> Result<()
     directory.create(&[&options.etcd_data_dir, &options.etcd_wal_dir])?;
     let taken = || format!("another shadow uses {}", options.data_dir.display());
     let _lock = directory.try_lock()?.ok_or_else(taken)?;
-    let mut supervisor = Supervisor {
-        options,
-        directory,
-        metrics,
-        etcd,
-        shadow: None,
-        copies: 0,
-        has_guessed_wrong: false,
-    };
+    let mut supervisor =
+        Supervisor { options, directory, metrics, etcd, shadow: None, copies: 0, has_guessed_wrong: false };
     let mut step = supervisor.resume();
     let mut last_cause = String::new();
     loop {
@@ -99,17 +92,10 @@ impl Supervisor<'_> {
         let mut replay = replay.map_err(|fault| Interruption::Stale(fault.to_string()))?;
         replay.digest = if is_sealed { state.digest() } else { None };
         if state.anchor.is_some_and(|anchor| anchor.index > replay.index()) {
-            return Err(Interruption::Stale(
-                "the copy is older than its state file".to_owned(),
-            ));
+            return Err(Interruption::Stale("the copy is older than its state file".to_owned()));
         }
         warn(&format!("resuming at revision {}", replay.reader.revision()));
-        self.shadow = Some(Shadow::new(
-            (self.options, self.directory, self.metrics),
-            replay,
-            state,
-            0,
-        ));
+        self.shadow = Some(Shadow::new((self.options, self.directory, self.metrics), replay, state, 0));
         Ok(())
     }
 
@@ -128,12 +114,7 @@ impl Supervisor<'_> {
                 let replay = copy::make(&self.etcd, self.directory, status.db_size.cast_unsigned())?;
                 self.metrics.lock().phase = Phase::Following;
                 let context = (self.options, self.directory, self.metrics);
-                shadow.insert(Shadow::new(
-                    context,
-                    replay,
-                    State::new(ids),
-                    status.raft_applied_index,
-                ))
+                shadow.insert(Shadow::new(context, replay, State::new(ids), status.raft_applied_index))
             }
         };
         if shadow.state.ids != ids {

@@ -88,17 +88,14 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         }
         assignments.push((name, is_new));
     }
-    if assignments
-        .iter()
-        .any(|(name, _)| [ARCHIVE_URL, BACKUP_DIR].contains(name))
+    if assignments.iter().any(|(name, _)| [ARCHIVE_URL, BACKUP_DIR].contains(name))
         && drop_unused_recipient(&mut directory, &locations)?
     {
         assignments.push((RECIPIENT, true));
     }
     let consent = shared::consent(arguments)?;
-    let mut cluster = shared::connect(arguments, &mut directory, locations, |_| {
-        (Intent::Keep, Scope::Everything)
-    })?;
+    let mut cluster =
+        shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::Everything))?;
     peer_access::plan_list(&mut cluster, &mut directory, true)?;
     for (variable, is_new) in assignments {
         // A pipeline repeats its `--set` in every run. A line for each would be a change in every run.
@@ -133,10 +130,7 @@ fn drop_unused_recipient(directory: &mut Directory, locations: &[MemberLocation]
 fn changes_a_machine(cluster: &Cluster, variable: &str, is_new: bool) -> bool {
     cluster.sites.iter().any(|site| match site.remote {
         Ok(_) => {
-            site.facts
-                .settings
-                .as_ref()
-                .and_then(|settings| settings.get(variable))
+            site.facts.settings.as_ref().and_then(|settings| settings.get(variable))
                 != site.wanted.variables.get(variable)
         }
         Err(_) => is_new,
@@ -148,12 +142,7 @@ fn upgrade(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError>
         &shared::open(arguments)?,
         "Change etcd.local.imageTag in its ClusterConfiguration, and run 'kubeadm upgrade node' on one node at a time",
     )?;
-    converge(
-        arguments,
-        Scope::Binary,
-        Restarts::StoppedOrChanged,
-        shared::consent(arguments)?,
-    )
+    converge(arguments, Scope::Binary, Restarts::StoppedOrChanged, shared::consent(arguments)?)
 }
 
 fn start(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
@@ -170,14 +159,7 @@ fn converge(
     let mut directory = shared::open(arguments)?;
     let locations = Layout::locations(&directory)?;
     let cluster = shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, scope))?;
-    Run::new(
-        cluster,
-        Goal {
-            restarts,
-            ..Goal::default()
-        },
-    )
-    .carry_out(directory, consent)
+    Run::new(cluster, Goal { restarts, ..Goal::default() }).carry_out(directory, consent)
 }
 
 fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
@@ -185,14 +167,10 @@ fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut locations = Layout::locations(&directory)?;
     let mut selected_names = Vec::new();
     for operand in &arguments.operands[1..] {
-        let (name, address) = operand
-            .split_once('=')
-            .map_or((&**operand, None), |(name, address)| (name, Some(address)));
+        let (name, address) =
+            operand.split_once('=').map_or((&**operand, None), |(name, address)| (name, Some(address)));
         let is_subdirectory_name = !name.starts_with('.') && !name.contains('/');
-        match (
-            locations.iter_mut().find(|location| location.path == name),
-            address.map(str::to_owned),
-        ) {
+        match (locations.iter_mut().find(|location| location.path == name), address.map(str::to_owned)) {
             (Some(location), address) => location.address = address.or(location.address.take()),
             (None, None) => return Err(anyhow!("{name:?} is not a member in cluster.env").into()),
             (None, address) if is_subdirectory_name && directory.has(&environment::path_of(name)) => {
@@ -208,18 +186,7 @@ fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         true => (Intent::Keep, Scope::Everything),
         false => (Intent::Skip, Scope::Nothing),
     };
-    let restarts = if arguments.is_set("restart")? {
-        Restarts::All
-    } else {
-        Restarts::CopyOnly
-    };
+    let restarts = if arguments.is_set("restart")? { Restarts::All } else { Restarts::CopyOnly };
     let cluster = shared::connect(arguments, &mut directory, locations, task)?;
-    Run::new(
-        cluster,
-        Goal {
-            restarts,
-            ..Goal::default()
-        },
-    )
-    .carry_out(directory, Consent::Given)
+    Run::new(cluster, Goal { restarts, ..Goal::default() }).carry_out(directory, Consent::Given)
 }

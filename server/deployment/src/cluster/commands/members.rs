@@ -89,19 +89,11 @@ fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             create(arguments, &mut directory, &member)?;
         }
         (None, None) => {
-            return Err(CommandError::syntax(
-                "a new member needs NAME=ADDRESS, such as m4=10.0.0.4",
-            ));
+            return Err(CommandError::syntax("a new member needs NAME=ADDRESS, such as m4=10.0.0.4"));
         }
     }
     let locations = Layout::locations(&directory)?;
-    let cluster = connect(
-        arguments,
-        &mut directory,
-        locations,
-        name,
-        (Intent::Join, Scope::Everything),
-    )?;
+    let cluster = connect(arguments, &mut directory, locations, name, (Intent::Join, Scope::Everything))?;
     Run::new(cluster, Goal::default()).carry_out(directory, shared::consent(arguments)?)
 }
 
@@ -150,31 +142,20 @@ fn remove(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> 
         trust_log::record(&mut directory, Change::Member { name, peer_url: None })?;
     }
     let locations = shared::with_former_machines(&directory, former_location.into_iter().collect())?;
-    let cluster = shared::connect(arguments, &mut directory, locations, |_| {
-        (Intent::Keep, Scope::Members)
-    })?;
+    let cluster = shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::Members))?;
     let world = cluster.world();
     // A node that is lost, or that kubeadm has reset, leaves only its member and its files to remove.
-    if world
-        .machines
-        .iter()
-        .any(|machine| machine.intent == Intent::Leave && machine.host().is_some())
-    {
+    if world.machines.iter().any(|machine| machine.intent == Intent::Leave && machine.host().is_some()) {
         let advice = format!("First run 'kubeadm reset' on the node of {name}, and then this command again");
         shared::leave_to_kubeadm(&directory, &advice)?;
     }
     let views = world.hosts().filter_map(|host| host.view.as_ref());
-    let is_in_cluster = views
-        .flat_map(|view| &view.members)
-        .any(|entry| entry.label() == name);
+    let is_in_cluster = views.flat_map(|view| &view.members).any(|entry| entry.label() == name);
     // Without this check, a mistyped name would look like a removal that has succeeded.
     if !was_in_directory && !is_in_cluster {
         return Err(anyhow!("neither the cluster directory nor a running member knows {name:?}").into());
     }
-    let goal = Goal {
-        excluded_members: vec![name.clone()],
-        ..Goal::default()
-    };
+    let goal = Goal { excluded_members: vec![name.clone()], ..Goal::default() };
     Run::new(cluster, goal).carry_out(directory, shared::consent(arguments)?)
 }
 
@@ -189,19 +170,13 @@ fn replace(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError>
     })?;
     let original_locations = Layout::locations(&directory)?;
     let cluster = match member {
-        None => connect(
-            arguments,
-            &mut directory,
-            original_locations,
-            name,
-            (Intent::Replace, Scope::Members),
-        )?,
+        None => {
+            connect(arguments, &mut directory, original_locations, name, (Intent::Replace, Scope::Members))?
+        }
         Some(member) => {
             if !member.is_at(&urls) {
-                let advice = format!(
-                    "Remove {name} with 'kelson cluster remove'. {}",
-                    shared::JOIN_WITH_KUBEADM
-                );
+                let advice =
+                    format!("Remove {name} with 'kelson cluster remove'. {}", shared::JOIN_WITH_KUBEADM);
                 shared::leave_to_kubeadm(&directory, &advice)?;
                 members::relocate(&mut directory, std::slice::from_ref(&member))?;
             }
@@ -219,40 +194,23 @@ fn connect_for_move(
     name: &str,
     original_locations: &[MemberLocation],
 ) -> anyhow::Result<Cluster> {
-    let mut former_locations: Vec<_> = shared::last_removed(directory, name, original_locations)
-        .into_iter()
-        .collect();
+    let mut former_locations: Vec<_> =
+        shared::last_removed(directory, name, original_locations).into_iter().collect();
     // A member that keeps its address also keeps the settings on its machine.
-    let scope = if former_locations.is_empty() {
-        Scope::Members
-    } else {
-        Scope::Everything
-    };
+    let scope = if former_locations.is_empty() { Scope::Members } else { Scope::Everything };
     let locations = shared::with_former_machines(directory, former_locations.clone())?;
     let cluster = connect(arguments, directory, locations, name, (Intent::Replace, scope))?;
 
     // After a move that has failed, the cluster still lists the member at an earlier address.
     let world = cluster.world();
-    let is_unobserved = |url: &String| {
-        !world
-            .machines
-            .iter()
-            .any(|machine| machine.peer_urls.contains(url))
-    };
-    let listed_urls: Vec<_> = world
-        .serving_views()
-        .flat_map(|view| &view.members)
-        .flat_map(|entry| &entry.peer_urls)
-        .collect();
+    let is_unobserved = |url: &String| !world.machines.iter().any(|machine| machine.peer_urls.contains(url));
+    let listed_urls: Vec<_> =
+        world.serving_views().flat_map(|view| &view.members).flat_map(|entry| &entry.peer_urls).collect();
     let former_count = former_locations.len();
     for path in members::removed(directory, name) {
         let location = MemberLocation::removed(path, None);
         let former = Layout::read(directory, vec![location.clone()])?.members.remove(0);
-        if former
-            .peer_urls
-            .iter()
-            .any(|url| listed_urls.contains(&url) && is_unobserved(url))
-        {
+        if former.peer_urls.iter().any(|url| listed_urls.contains(&url) && is_unobserved(url)) {
             former_locations.push(location);
         }
     }
@@ -274,11 +232,7 @@ fn connect(
     task: (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
     let task = |member: &desired::DesiredMember| {
-        if member.name == name {
-            task
-        } else {
-            (Intent::Keep, Scope::Members)
-        }
+        if member.name == name { task } else { (Intent::Keep, Scope::Members) }
     };
     shared::connect(arguments, directory, locations, task)
 }
@@ -295,9 +249,5 @@ fn named_member(arguments: &Arguments) -> Result<(&str, Option<MemberAddress>), 
 /// Returns the peer URLs of the member `name`, if the directory has it.
 fn peer_urls(directory: &Directory, name: &str) -> anyhow::Result<Option<Vec<String>>> {
     let layout = Layout::read(directory, Layout::locations(directory)?)?;
-    Ok(layout
-        .members
-        .into_iter()
-        .find(|member| member.name == name)
-        .map(|member| member.peer_urls))
+    Ok(layout.members.into_iter().find(|member| member.name == name).map(|member| member.peer_urls))
 }

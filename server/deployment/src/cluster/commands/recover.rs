@@ -44,20 +44,11 @@ pub(super) const COMMAND: Command = Command {
 };
 
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let moved_members = arguments.operands[1..]
-        .iter()
-        .map(|operand| MemberAddress::parse(operand));
-    let moved_members = moved_members
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(syntax_error)?;
-    let keeps_revision = match (
-        arguments.is_set("keep-revision")?,
-        arguments.is_set("from-copies")?,
-    ) {
+    let moved_members = arguments.operands[1..].iter().map(|operand| MemberAddress::parse(operand));
+    let moved_members = moved_members.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
+    let keeps_revision = match (arguments.is_set("keep-revision")?, arguments.is_set("from-copies")?) {
         (true, true) => {
-            return Err(CommandError::syntax(
-                "--keep-revision and --from-copies exclude each other",
-            ));
+            return Err(CommandError::syntax("--keep-revision and --from-copies exclude each other"));
         }
         // Nothing tells a moved disk from an older copy, which is the usual reason for new addresses.
         (keeps, is_restored) => (keeps || is_restored || !moved_members.is_empty()).then_some(keeps),
@@ -81,10 +72,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let record = match previous_record.filter(|record| !record.is_superseded(&cluster.world())) {
         // An interrupted `recover` is resumed. Starting over could force a second survivor, and so create two
         // clusters.
-        Some(record) if record.restore.is_none() => Record {
-            migration: None,
-            ..record
-        },
+        Some(record) if record.restore.is_none() => Record { migration: None, ..record },
         // After half of a restore, the machines have logs of two clusters, for which the run refuses.
         restore_record => {
             cluster.has_unfinished_restore = restore_record.is_some();
@@ -144,9 +132,7 @@ fn plan_moves(
     let mut notes = Vec::new();
     let mut new_places = Vec::new();
     for (index, moved) in moved_members.iter().enumerate() {
-        moved_members[..index]
-            .iter()
-            .try_for_each(|other| moved.check_compatible_with(other))?;
+        moved_members[..index].iter().try_for_each(|other| moved.check_compatible_with(other))?;
         let Some(present) = present_members.iter().find(|present| present.name == moved.name) else {
             bail!(
                 "the cluster directory has no member {:?}. If it was added from another copy of the \
@@ -160,10 +146,9 @@ fn plan_moves(
     // such an address was only prepared for it.
     for present in &present_members {
         let has_moved = moved_members.iter().any(|moved| moved.name == present.name);
-        if let (Some(moved), false) = (
-            new_places.iter().find(|moved| moved.address == present.address),
-            has_moved,
-        ) {
+        if let (Some(moved), false) =
+            (new_places.iter().find(|moved| moved.address == present.address), has_moved)
+        {
             members::remove(directory, &present.name)?;
             notes.push(format!(
                 "{} is removed from the cluster directory, because {} now has its address.",
@@ -182,8 +167,5 @@ fn plan_moves(
                 .to_owned(),
         );
     }
-    Ok((
-        shared::with_former_machines(directory, former_locations.collect())?,
-        notes,
-    ))
+    Ok((shared::with_former_machines(directory, former_locations.collect())?, notes))
 }

@@ -40,10 +40,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         )?;
     }
     let locations = Layout::locations(&directory)?;
-    if let Some(name) = names
-        .iter()
-        .find(|name| !locations.iter().any(|location| location.path == **name))
-    {
+    if let Some(name) = names.iter().find(|name| !locations.iter().any(|location| location.path == **name)) {
         return Err(anyhow!("{name:?} is not a member in cluster.env").into());
     }
     let task = |member: &DesiredMember| {
@@ -54,22 +51,14 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     if reboots {
         check_reboots(&cluster)?;
     }
-    let goal = Goal {
-        restarts: Restarts::All,
-        reboots,
-        ..Goal::default()
-    };
+    let goal = Goal { restarts: Restarts::All, reboots, ..Goal::default() };
     Run::new(cluster, goal).carry_out(directory, shared::consent(arguments)?)
 }
 
 /// Refuses a reboot that would end this program, or whose end it could not see.
 fn check_reboots(cluster: &Cluster) -> anyhow::Result<()> {
     let own_boot_id = own_boot_id();
-    for site in cluster
-        .sites
-        .iter()
-        .filter(|site| site.intent.is_managed() && site.remote.is_ok())
-    {
+    for site in cluster.sites.iter().filter(|site| site.intent.is_managed() && site.remote.is_ok()) {
         let name = &site.member.name;
         if site.facts.boot_id.is_empty() {
             bail!(

@@ -33,9 +33,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let mut directory = shared::open(arguments)?;
     let consent = shared::consent(arguments)?;
     let locations = Layout::locations(&directory)?;
-    let mut cluster = shared::connect(arguments, &mut directory, locations, |_| {
-        (Intent::Keep, Scope::DataKey)
-    })?;
+    let mut cluster =
+        shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::DataKey))?;
     // Without this check, each repetition of an interrupted command would add another key.
     let warning = if is_unfinished(&cluster)? {
         "An earlier rotation is unfinished. This run finishes it, and adds no key."
@@ -44,13 +43,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         cluster.reload(&directory)?;
         "The cluster directory gets a new data key."
     };
-    let mut run = Run::new(
-        cluster,
-        Goal {
-            awaits_conversion: true,
-            ..Goal::default()
-        },
-    );
+    let mut run = Run::new(cluster, Goal { awaits_conversion: true, ..Goal::default() });
     run.warnings.push(warning.to_owned());
     run.carry_out(directory, consent)?;
     match consent {
@@ -67,10 +60,7 @@ fn is_unfinished(cluster: &Cluster) -> anyhow::Result<bool> {
         let host = match &machine.reach {
             Reach::Reachable(host) => host,
             Reach::Unreachable(cause) | Reach::Foreign(cause) => {
-                bail!(
-                    "a rotation needs every member, but {} is unreachable over SSH: {cause}",
-                    machine.name
-                );
+                bail!("a rotation needs every member, but {} is unreachable over SSH: {cause}", machine.name);
             }
         };
         let is_converting = host.view.as_ref().is_some_and(|view| view.is_converting);

@@ -12,18 +12,14 @@ pub(super) const SET: Flag = Flag::value("set", "", "NAME=VALUE: first set this 
 /// Splits a value of `--set` into its name and its value, and refuses the likely mistakes.
 pub(super) fn parse_setting(assignment: &str) -> Result<(&str, &str), CommandError> {
     // The error does not repeat the text, because it may be a secret.
-    let (name, value) = assignment
-        .split_once('=')
-        .filter(|(name, _)| env_file::is_name(name))
-        .ok_or_else(|| {
+    let (name, value) =
+        assignment.split_once('=').filter(|(name, _)| env_file::is_name(name)).ok_or_else(|| {
             CommandError::syntax("--set takes NAME=VALUE, such as ETCD_QUOTA_BACKEND_BYTES=8GiB")
         })?;
     if !value.is_empty()
         && let Some(intended_name) = intended_variable(name)
     {
-        return Err(CommandError::Syntax(format!(
-            "{name} is not a setting; did you mean {intended_name}?"
-        )));
+        return Err(CommandError::Syntax(format!("{name} is not a setting; did you mean {intended_name}?")));
     }
     if name == "ETCD_QUOTA_BACKEND_BYTES" && lacks_unit(value) {
         return Err(CommandError::Syntax(format!(
@@ -86,13 +82,7 @@ mod tests {
             let intended = intended_variable(&format!("{prefix}QUOTA_BACKEND_BYTES"));
             assert_eq!(intended.as_deref(), Some("ETCD_QUOTA_BACKEND_BYTES"), "{prefix}");
         }
-        for name in [
-            "ETCD_QUOTA_BACKEND_BYTES",
-            "AWS_REGION",
-            "VAULT_NAME",
-            "FLAGS",
-            "https_proxy",
-        ] {
+        for name in ["ETCD_QUOTA_BACKEND_BYTES", "AWS_REGION", "VAULT_NAME", "FLAGS", "https_proxy"] {
             assert_eq!(intended_variable(name), None, "{name}");
         }
     }

@@ -189,20 +189,14 @@ fn connect_as(
         .locations
         .iter()
         .zip(&layout.members)
-        .map(|(location, member)| {
-            if location.is_removed {
-                (Intent::Leave, Scope::Nothing)
-            } else {
-                task(member)
-            }
-        })
+        .map(
+            |(location, member)| {
+                if location.is_removed { (Intent::Leave, Scope::Nothing) } else { task(member) }
+            },
+        )
         .collect();
     let is_upgrade = tasks.iter().any(|(_, scope)| *scope == Scope::Binary);
-    let recipients = if is_upgrade {
-        Recipients::All
-    } else {
-        Recipients::WithoutBinary
-    };
+    let recipients = if is_upgrade { Recipients::All } else { Recipients::WithoutBinary };
     let binary = Binary::new(arguments.path(BINARY.name), recipients)?;
     let mut cluster = Cluster::connect(
         directory.root().to_owned(),
@@ -255,11 +249,7 @@ pub(super) fn prepare_new_members(cluster: &mut Cluster, directory: &mut Directo
 /// pipeline commits nothing, so each of its later runs would otherwise try to remove that recipient.
 fn keep_recipients(cluster: &Cluster, directory: &mut Directory) -> anyhow::Result<bool> {
     let mut has_changed = false;
-    for site in cluster
-        .sites
-        .iter()
-        .filter(|site| site.intent == Intent::Keep && site.is_own())
-    {
+    for site in cluster.sites.iter().filter(|site| site.intent == Intent::Keep && site.is_own()) {
         let settings = &site.wanted.flattened;
         if let Some(recipient) = site.facts.setting(RECIPIENT)
             && destinations::lacks_recipient(settings)
@@ -298,12 +288,7 @@ fn encrypt_new_backups(cluster: &mut Cluster, directory: &mut Directory) -> anyh
         );
     }
     // Also for the members that are unreachable now, because they share the archive.
-    for member in cluster
-        .sites
-        .iter()
-        .filter(|site| site.intent != Intent::Leave)
-        .map(|site| &site.wanted)
-    {
+    for member in cluster.sites.iter().filter(|site| site.intent != Intent::Leave).map(|site| &site.wanted) {
         if destinations::lacks_recipient(&member.flattened)
             && Destinations::of(&member.flattened) != Destinations::default()
         {
@@ -354,14 +339,10 @@ pub(super) fn with_former_machines(
     for mut location in former_locations {
         let others = Layout::read(directory, locations.clone())?.members;
         // A member that has kept its machine has only its former peer URL to ask.
-        location
-            .address
-            .take_if(|address| others.iter().any(|other| other.address == *address));
+        location.address.take_if(|address| others.iter().any(|other| other.address == *address));
         let former = Layout::read(directory, vec![location.clone()])?.members.remove(0);
         // If a present member has taken over the machine, clearing it would set that member's data aside.
-        if !others
-            .iter()
-            .any(|other| other.peer_urls == former.peer_urls || other.address == former.address)
+        if !others.iter().any(|other| other.peer_urls == former.peer_urls || other.address == former.address)
         {
             locations.push(location);
         }
@@ -378,11 +359,6 @@ pub(super) fn last_removed(
 ) -> Option<MemberLocation> {
     let path = members::removed(directory, name).pop()?;
     let is_removed_by_this_run = directory.is_planned(&environment::path_of(&path));
-    let original = original_locations
-        .iter()
-        .find(|location| location.path == name && is_removed_by_this_run);
-    Some(MemberLocation::removed(
-        path,
-        original.and_then(|location| location.address.clone()),
-    ))
+    let original = original_locations.iter().find(|location| location.path == name && is_removed_by_this_run);
+    Some(MemberLocation::removed(path, original.and_then(|location| location.address.clone())))
 }

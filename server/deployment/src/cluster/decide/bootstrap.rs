@@ -74,9 +74,7 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
     let is_unstarted = |reachable: &Reachable<'_>| {
         !reachable.host.is_running() && !situation.run_state.started.contains(&reachable.index)
     };
-    let mut machines_with_data = situation
-        .reachable()
-        .filter(|reachable| reachable.host.data != Data::None);
+    let mut machines_with_data = situation.reachable().filter(|reachable| reachable.host.data != Data::None);
     if let Some(reachable) = machines_with_data
         .clone()
         .find(|reachable| is_unstarted(reachable) && reachable.machine.intent.is_managed())
@@ -85,10 +83,8 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
     }
     // A read replica is not in the initial member list, so it would exit. It is added once the cluster has a
     // quorum.
-    let empty_voters = situation
-        .managed()
-        .filter(is_unstarted)
-        .filter(|reachable| reachable.machine.role != Role::Replica);
+    let empty_voters =
+        situation.managed().filter(is_unstarted).filter(|reachable| reachable.machine.role != Role::Replica);
     let empty_voters: Vec<_> = empty_voters.map(|reachable| reachable.index).collect();
     if empty_voters.is_empty() {
         return None;

@@ -93,11 +93,7 @@ fn end_after_rollback(situation: &Situation<'_>) -> Option<Next> {
         "{} {failure}. The settings{} were rolled back on {}. Correct the change, and run the \
          command again",
         broken.machine.name,
-        if situation.world.has_static_pods {
-            ""
-        } else {
-            " and the binary"
-        },
+        if situation.world.has_static_pods { "" } else { " and the binary" },
         names.join(", ")
     )))
 }
@@ -129,10 +125,9 @@ fn end_without_rollback(situation: &Situation<'_>) -> Option<Next> {
         .find(|reachable| has_failed(situation, *reachable) && is_broken_by_change(reachable))?;
     let remedy = match situation.world.lacks_bootstrap_record {
         true => String::new(),
-        false => format!(
-            ". If its data is lost, run {}",
-            situation.command("replace", &reachable.machine.name)
-        ),
+        false => {
+            format!(". If its data is lost, run {}", situation.command("replace", &reachable.machine.name))
+        }
     };
     Some(Next::Refuse(format!(
         "{} {}. Correct the cause, and run the command again{remedy}",
@@ -146,9 +141,7 @@ fn end_without_rollback(situation: &Situation<'_>) -> Option<Next> {
 /// Every upload comes before the first delivery, because an upload shows whether the binary runs on its
 /// machine. Otherwise an upgrade could stop halfway, and leave two releases.
 pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
-    let mut recipients = situation
-        .managed()
-        .filter(|reachable| is_recipient(situation, *reachable));
+    let mut recipients = situation.managed().filter(|reachable| is_recipient(situation, *reachable));
     let can_drop_fallback = |reachable: &Reachable<'_>| {
         reachable.host.is_serving() && reachable.host.fallback == Fallback::Superseded
     };
@@ -165,9 +158,7 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
     if let Some(reachable) = recipients.clone().find(|reachable| reachable.host.needs_upload) {
         return Some(Step::Upload(reachable.index));
     }
-    recipients
-        .find(is_due)
-        .map(|reachable| Step::Deliver(reachable.index))
+    recipients.find(is_due).map(|reachable| Step::Deliver(reachable.index))
 }
 
 /// Whether a machine may get files. An outdated cluster directory may still list a removed member, whose

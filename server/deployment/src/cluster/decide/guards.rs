@@ -34,11 +34,7 @@ fn lockout(situation: &Situation<'_>) -> Option<String> {
 /// Finds a machine that belongs to another cluster, that cannot take its settings, or that the command needs
 /// and cannot reach.
 fn unusable_machine(situation: &Situation<'_>) -> Option<String> {
-    let mut managed_machines = situation
-        .world
-        .machines
-        .iter()
-        .filter(|machine| machine.intent.is_managed());
+    let mut managed_machines = situation.world.machines.iter().filter(|machine| machine.intent.is_managed());
     managed_machines.find_map(|machine| {
         let name = &machine.name;
         match &machine.reach {
@@ -85,15 +81,12 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
     }
     // While a cluster has a quorum, only healthy members can conflict with it. The data of any other member
     // is merely outdated.
-    let rivals = situation
-        .reachable()
-        .filter(|reachable| match situation.serving_view {
-            Some(_) => reachable.host.is_serving(),
-            None => reachable.machine.intent.is_managed(),
-        });
-    let rivals: Vec<_> = rivals
-        .filter_map(|reachable| Some((reachable, reachable.host.identity()?)))
-        .collect();
+    let rivals = situation.reachable().filter(|reachable| match situation.serving_view {
+        Some(_) => reachable.host.is_serving(),
+        None => reachable.machine.intent.is_managed(),
+    });
+    let rivals: Vec<_> =
+        rivals.filter_map(|reachable| Some((reachable, reachable.host.identity()?))).collect();
     let cluster_ids: BTreeSet<_> = rivals.iter().map(|(_, identity)| &identity.cluster_id).collect();
     // A cluster that was started with `--force-new-cluster` keeps its id, but no longer lists the other
     // members. So also look for a leader that does not list another leader.
@@ -103,11 +96,9 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
         .filter(|view| view.is_leader)
         .collect();
     let lists_member = |view: &View, id: &str| view.members.iter().any(|entry| entry.id == id);
-    let is_split = leaders.iter().any(|leader| {
-        leaders
-            .iter()
-            .any(|other| !lists_member(leader, &other.identity.member_id))
-    });
+    let is_split = leaders
+        .iter()
+        .any(|leader| leaders.iter().any(|other| !lists_member(leader, &other.identity.member_id)));
     if cluster_ids.len() <= 1 && !is_split {
         return None;
     }
@@ -139,11 +130,9 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
         Some(_) => situation.newest_view(),
         None => situation.serving_view,
     };
-    let reported_entries = view.into_iter().flat_map(|view| {
-        view.members
-            .iter()
-            .filter(move |entry| !situation.is_in_directory(view, entry))
-    });
+    let reported_entries = view
+        .into_iter()
+        .flat_map(|view| view.members.iter().filter(move |entry| !situation.is_in_directory(view, entry)));
     let entry = reported_entries
         .chain(peers_in_machine_settings(situation))
         .find(|entry| !situation.is_excluded(entry))?;
@@ -199,23 +188,13 @@ fn unknown_member(situation: &Situation<'_>) -> Option<String> {
 /// would erase the only evidence of them. If the run can start a member, this returns nothing, because that
 /// member will report the real list.
 fn peers_in_machine_settings<'a>(situation: &Situation<'a>) -> Vec<&'a Entry> {
-    let can_start = situation
-        .reachable()
-        .any(|reachable| reachable.host.identity().is_some());
+    let can_start = situation.reachable().any(|reachable| reachable.host.identity().is_some());
     if situation.serving_view.is_some() || (can_start && situation.pending_recovery().is_none()) {
         return Vec::new();
     }
     let is_unknown = |entry: &&Entry| {
-        let mut urls = situation
-            .world
-            .machines
-            .iter()
-            .flat_map(|machine| &machine.peer_urls);
+        let mut urls = situation.world.machines.iter().flat_map(|machine| &machine.peer_urls);
         !urls.any(|url| entry.peer_urls.contains(url))
     };
-    situation
-        .managed()
-        .flat_map(|reachable| &reachable.host.unknown_peers)
-        .filter(is_unknown)
-        .collect()
+    situation.managed().flat_map(|reachable| &reachable.host.unknown_peers).filter(is_unknown).collect()
 }

@@ -14,10 +14,7 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Step> {
     // Without a healthy member, every member list may be outdated, and data that looks unused may be the last
     // copy.
     situation.serving_view?;
-    if let Some(reachable) = situation
-        .managed()
-        .find(|reachable| is_stray(situation, *reachable))
-    {
+    if let Some(reachable) = situation.managed().find(|reachable| is_stray(situation, *reachable)) {
         return Some(Step::SetAside(reachable.index));
     }
     // Removals come first. The cluster refuses a second member with the same peer URL, and a lost voter would
@@ -76,10 +73,7 @@ pub(super) fn unmet(situation: &Situation<'_>) -> Option<String> {
             ));
         }
         (Some(entry), _) if entry.suffrage == Suffrage::Voter && voter_count(situation) == 1 => {
-            return Some(format!(
-                "{} is the only voter. Add another voter first",
-                entry.label()
-            ));
+            return Some(format!("{} is the only voter. Add another voter first", entry.label()));
         }
         (Some(entry), _) => format!("without {}", entry.label()),
         (None, Some(reachable)) => format!("with {}", reachable.machine.name),
@@ -127,9 +121,8 @@ fn next_to_remove<'a>(situation: &Situation<'a>) -> Option<&'a Entry> {
     let view = situation.serving_view?;
     let is_excluded =
         |entry: &&Entry| situation.is_excluded(entry) && !situation.is_in_directory(view, entry);
-    let mut machines_to_replace = situation
-        .reachable()
-        .filter(|reachable| awaits_replacement(situation, *reachable));
+    let mut machines_to_replace =
+        situation.reachable().filter(|reachable| awaits_replacement(situation, *reachable));
     view.members
         .iter()
         .find(is_excluded)
@@ -150,11 +143,7 @@ fn next_to_add<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
 /// commit nothing, not even a change that undoes the removal.
 pub(super) fn can_remove(situation: &Situation<'_>, entry: &Entry) -> bool {
     let voters = voter_count(situation);
-    let remaining_voters = if entry.suffrage == Suffrage::Voter {
-        voters - 1
-    } else {
-        voters
-    };
+    let remaining_voters = if entry.suffrage == Suffrage::Voter { voters - 1 } else { voters };
     serving_without(situation, Some(entry)) >= majority(remaining_voters)
 }
 

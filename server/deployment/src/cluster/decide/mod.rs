@@ -88,8 +88,6 @@ pub(super) fn restart_pauses_cluster(world: &World, machine: usize) -> bool {
     let goal = Goal::default();
     let run_state = RunState::default();
     let situation = Situation::new(world, &goal, &run_state);
-    world.machines[machine]
-        .host()
-        .is_some_and(|host| host.is_serving())
+    world.machines[machine].host().is_some_and(|host| host.is_serving())
         && !quorum::can_spare(&situation, machine)
 }

@@ -18,10 +18,7 @@ const REJECTION_REMEDY: &str =
 /// Waits for what may still change by itself, and then lists what differs from the cluster directory.
 pub(super) fn of(situation: &Situation<'_>) -> Next {
     // Wait for a member that is starting. Otherwise the run would advise replacing it.
-    if let Some(reachable) = situation
-        .reachable()
-        .find(|reachable| reachable.host.is_in_transition())
-    {
+    if let Some(reachable) = situation.reachable().find(|reachable| reachable.host.is_in_transition()) {
         return wait_for(reachable);
     }
     if let Some(cause) = membership::unmet(situation) {
@@ -30,12 +27,7 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
     // `rotate-key` waits until all data is re-encrypted. A user who saw it succeed earlier could discard the
     // old key while data still needs that key.
     let is_converting = |reachable: &Reachable<'_>| {
-        reachable.host.is_serving()
-            && reachable
-                .host
-                .view
-                .as_ref()
-                .is_some_and(|view| view.is_converting)
+        reachable.host.is_serving() && reachable.host.view.as_ref().is_some_and(|view| view.is_converting)
     };
     if situation.goal.awaits_conversion
         && let Some(reachable) = situation.managed().find(is_converting)
@@ -43,27 +35,15 @@ pub(super) fn of(situation: &Situation<'_>) -> Next {
         return Next::Wait(format!("{} to re-encrypt its data", reachable.machine.name));
     }
     let mut leftovers = unreachable(situation);
-    leftovers.extend(
-        situation
-            .managed()
-            .filter_map(|reachable| leftover(situation, reachable)),
-    );
-    leftovers.extend(
-        situation
-            .managed()
-            .filter_map(|reachable| match &reachable.host.backups {
-                Backups::Broken(cause) => Some(format!(
-                    "{} serves, but {cause}. Correct the cause, and run the command again",
-                    reachable.machine.name
-                )),
-                Backups::Unquestioned | Backups::Unproven => None,
-            }),
-    );
-    leftovers.extend(
-        situation
-            .managed()
-            .filter_map(|reachable| lost_api_server(situation, reachable)),
-    );
+    leftovers.extend(situation.managed().filter_map(|reachable| leftover(situation, reachable)));
+    leftovers.extend(situation.managed().filter_map(|reachable| match &reachable.host.backups {
+        Backups::Broken(cause) => Some(format!(
+            "{} serves, but {cause}. Correct the cause, and run the command again",
+            reachable.machine.name
+        )),
+        Backups::Unquestioned | Backups::Unproven => None,
+    }));
+    leftovers.extend(situation.managed().filter_map(|reachable| lost_api_server(situation, reachable)));
     if situation.serving_view.is_none() {
         leftovers.push(no_quorum(situation));
     }
@@ -116,10 +96,7 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
     let (host, log) = (reachable.host, situation.world.log_command());
     let replace_command = match situation.serving_view {
         Some(_) => situation.command("replace", name),
-        None => format!(
-            "{} once the others have a quorum",
-            situation.command("replace", name)
-        ),
+        None => format!("{} once the others have a quorum", situation.command("replace", name)),
     };
     Some(match situation.standing(reachable) {
         Standing::NotListed if situation.serving_view.is_none() => {
@@ -172,11 +149,7 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
             "{name} differs from the cluster directory after its restart ({}). {} on its host shows what \
              overrides the settings",
             host.restart_reasons.join(", "),
-            if situation.world.has_static_pods {
-                log
-            } else {
-                "'systemctl cat kelson'"
-            }
+            if situation.world.has_static_pods { log } else { "'systemctl cat kelson'" }
         ),
         _ => format!(
             "{name} still needs a restart. Run {} when the other members are healthy",
@@ -275,17 +248,10 @@ fn advice_to_readd_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
 /// Returns the advice to restart the members that hang, if there are any. It loses nothing, so it precedes
 /// every other remedy.
 pub(super) fn advice_to_restart_hung(situation: &Situation<'_>) -> Option<String> {
-    let hung_machines = situation
-        .managed()
-        .filter(|reachable| is_restartable(situation, *reachable));
-    let names: Vec<_> = hung_machines
-        .map(|reachable| reachable.machine.name.as_str())
-        .collect();
+    let hung_machines = situation.managed().filter(|reachable| is_restartable(situation, *reachable));
+    let names: Vec<_> = hung_machines.map(|reachable| reachable.machine.name.as_str()).collect();
     (!names.is_empty()).then(|| {
-        format!(
-            "First restart the unresponsive members with {}",
-            restart_command(situation, &names)
-        )
+        format!("First restart the unresponsive members with {}", restart_command(situation, &names))
     })
 }
 
@@ -314,16 +280,10 @@ pub(super) fn halted_rollout(
         Reach::Reachable(host) => state(host),
         Reach::Unreachable(cause) | Reach::Foreign(cause) => format!("is unreachable over SSH ({cause})"),
     };
-    let names: Vec<_> = remaining
-        .iter()
-        .map(|reachable| reachable.machine.name.as_str())
-        .collect();
+    let names: Vec<_> = remaining.iter().map(|reachable| reachable.machine.name.as_str()).collect();
     let advice = match rejects_workstation(situation, machine) {
         true => REJECTION_REMEDY.to_owned(),
-        false => format!(
-            "Find the cause with {} on its host, correct it",
-            situation.world.log_command()
-        ),
+        false => format!("Find the cause with {} on its host, correct it", situation.world.log_command()),
     };
     format!(
         "{} was healthy when this command began, but now {finding}. The other members could fail in the same \

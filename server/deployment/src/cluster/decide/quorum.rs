@@ -14,14 +14,8 @@ pub(super) fn majority(voters: usize) -> usize {
 /// Returns the number of voters: from a member's report, or else from the cluster directory.
 pub(super) fn voter_count(situation: &Situation<'_>) -> usize {
     match situation.newest_view() {
-        Some(view) => view
-            .members
-            .iter()
-            .filter(|entry| entry.suffrage == Suffrage::Voter)
-            .count(),
-        None => (0..situation.world.machines.len())
-            .filter(|index| votes(situation, *index))
-            .count(),
+        Some(view) => view.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter).count(),
+        None => (0..situation.world.machines.len()).filter(|index| votes(situation, *index)).count(),
     }
 }
 
@@ -43,17 +37,12 @@ pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&
     let serving_machines = situation
         .reachable()
         .filter(|reachable| reachable.host.is_serving() && votes(situation, reachable.index));
-    let mut views: Vec<&View> = serving_machines
-        .filter_map(|reachable| reachable.host.view.as_ref())
-        .collect();
+    let mut views: Vec<&View> =
+        serving_machines.filter_map(|reachable| reachable.host.view.as_ref()).collect();
     views
         .retain(|view| absent_member.is_none_or(|absent_member| absent_member.id != view.identity.member_id));
-    let group_size = |hub: &&View| {
-        views
-            .iter()
-            .filter(|other| is_connected(hub, &other.identity.member_id))
-            .count()
-    };
+    let group_size =
+        |hub: &&View| views.iter().filter(|other| is_connected(hub, &other.identity.member_id)).count();
     views.iter().map(group_size).max().unwrap_or(0)
 }
 
@@ -61,9 +50,7 @@ pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&
 /// reachable.
 pub(super) fn connected_voters(situation: &Situation<'_>) -> usize {
     let is_connected_voter = |entry: &&Entry| entry.suffrage == Suffrage::Voter && entry.is_connected;
-    let serving_machines = situation
-        .reachable()
-        .filter(|reachable| reachable.host.is_serving());
+    let serving_machines = situation.reachable().filter(|reachable| reachable.host.is_serving());
     serving_machines
         .filter_map(|reachable| reachable.host.view.as_ref())
         .map(|view| view.members.iter().filter(is_connected_voter).count())
@@ -109,35 +96,24 @@ pub(super) fn possibly_serving(situation: &Situation<'_>) -> usize {
     situation
         .reachable()
         .filter(|reachable| votes(situation, reachable.index))
-        .filter(|reachable| {
-            matches!(
-                reachable.host.condition,
-                Condition::Serving | Condition::Unknown(_)
-            )
-        })
+        .filter(|reachable| matches!(reachable.host.condition, Condition::Serving | Condition::Unknown(_)))
         .count()
 }
 
 /// Returns the number of voters whose machines are unreachable. Each of them may be serving.
 fn unobserved_voters(situation: &Situation<'_>) -> usize {
     let machines = situation.world.machines.iter().enumerate();
-    machines
-        .filter(|(index, machine)| votes(situation, *index) && machine.host().is_none())
-        .count()
+    machines.filter(|(index, machine)| votes(situation, *index) && machine.host().is_none()).count()
 }
 
 /// Whether any serving member has a connection to the member `entry`.
 fn has_serving_peer(situation: &Situation<'_>, entry: &Entry) -> bool {
-    let serving_machines = situation
-        .reachable()
-        .filter(|reachable| reachable.host.is_serving());
+    let serving_machines = situation.reachable().filter(|reachable| reachable.host.is_serving());
     serving_machines
         .filter_map(|reachable| reachable.host.view.as_ref())
         .any(|view| is_connected(view, &entry.id))
 }
 
 fn is_connected(view: &View, id: &str) -> bool {
-    view.members
-        .iter()
-        .any(|entry| entry.id == id && entry.is_connected)
+    view.members.iter().any(|entry| entry.id == id && entry.is_connected)
 }

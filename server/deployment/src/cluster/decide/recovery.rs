@@ -29,16 +29,10 @@ use crate::cluster::world::{
 pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
     situation.pending_recovery()?;
     situation.world.serving_views().find_map(|view| {
-        let voters = view
-            .members
-            .iter()
-            .filter(|entry| entry.suffrage == Suffrage::Voter);
+        let voters = view.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter);
         let keeps_running = |entry: &&Entry| {
             let is_up = entry.is_connected || entry.id == view.identity.member_id;
-            is_up
-                && !situation
-                    .reachable()
-                    .any(|reachable| runs(reachable, view, entry))
+            is_up && !situation.reachable().any(|reachable| runs(reachable, view, entry))
         };
         let names: Vec<_> = voters.clone().filter(keeps_running).map(Entry::label).collect();
         (names.len() >= majority(voters.count())).then(|| {
@@ -76,10 +70,7 @@ pub(super) fn halt_of_moved(situation: &Situation<'_>) -> Option<Step> {
             && !situation.run_state.halted.contains(&reachable.index)
             && situation.run_state.survivor != Some(reachable.index)
     };
-    situation
-        .reachable()
-        .find(is_next)
-        .map(|reachable| Step::Halt(reachable.index))
+    situation.reachable().find(is_next).map(|reachable| Step::Halt(reachable.index))
 }
 
 /// Refuses `recover` while forcing a new cluster is impossible, or would lose writes that a safer remedy
@@ -109,9 +100,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             "the cluster has a quorum, so there is nothing to force. {} shows what its members need",
             situation.command("apply", "--dry-run")
         ))
-    } else if let Some(reachable) = situation
-        .reachable()
-        .find(|reachable| reachable.host.has_missing_files())
+    } else if let Some(reachable) = situation.reachable().find(|reachable| reachable.host.has_missing_files())
     {
         // The recovery would stop that process, and the kernel would then free the deleted files.
         Some(format!(
@@ -136,20 +125,14 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             outcome::describe_non_serving(situation)
         ))
     } else if survivors(situation).next().is_none() {
-        let caution = match situation
-            .reachable()
-            .any(|reachable| reachable.host.data == Data::Incomplete)
-        {
+        let caution = match situation.reachable().any(|reachable| reachable.host.data == Data::Incomplete) {
             true => " that can be forced. If a host has etcd's files, first see docs/migration/lost-host.md",
             false => {
                 ". If a member's address has changed, first see \
                  docs/recovery/cluster-directory.md"
             }
         };
-        Some(format!(
-            "no host has a member's data{caution}. Run {}",
-            situation.command("restore", "FILE")
-        ))
+        Some(format!("no host has a member's data{caution}. Run {}", situation.command("restore", "FILE")))
     } else {
         None
     }
@@ -162,22 +145,10 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
 /// additional members that number would be too low, the survivors could look like a quorum, and [`refusal`]
 /// would end the recovery halfway.
 fn uncounted_members(situation: &Situation<'_>) -> usize {
-    let is_unknown = |name: &&String| {
-        !situation
-            .world
-            .machines
-            .iter()
-            .any(|machine| machine.name == **name)
-    };
+    let is_unknown = |name: &&String| !situation.world.machines.iter().any(|machine| machine.name == **name);
     match situation.newest_view() {
         Some(_) => 0,
-        None => situation
-            .goal
-            .excluded_members
-            .iter()
-            .filter(is_unknown)
-            .collect::<BTreeSet<_>>()
-            .len(),
+        None => situation.goal.excluded_members.iter().filter(is_unknown).collect::<BTreeSet<_>>().len(),
     }
 }
 
@@ -213,18 +184,12 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
     let survivor = &situation.world.machines[index];
     // A healthy survivor that lists other members was never forced, and is still part of the old cluster.
     // `refusal` reports that case as a cluster that has a quorum.
-    if survivor
-        .host()
-        .is_some_and(|host| host.is_serving() && !is_alone(host))
-    {
+    if survivor.host().is_some_and(|host| host.is_serving() && !is_alone(host)) {
         return None;
     }
     let is_back = |reachable: &Reachable<'_>| {
         let has_data = reachable.machine.intent.is_managed() && matches!(reachable.host.data, Data::Of(_));
-        let may_serve = matches!(
-            reachable.host.condition,
-            Condition::Serving | Condition::Unknown(_)
-        );
+        let may_serve = matches!(reachable.host.condition, Condition::Serving | Condition::Unknown(_));
         let could_vote = reachable.machine.role != Role::Replica && !has_moved(situation, reachable.machine);
         reachable.index != index && could_vote && (has_data || may_serve)
     };
@@ -253,10 +218,7 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
 }
 
 fn names<'a>(machines: &[Reachable<'a>]) -> Vec<&'a str> {
-    machines
-        .iter()
-        .map(|reachable| reachable.machine.name.as_str())
-        .collect()
+    machines.iter().map(|reachable| reachable.machine.name.as_str()).collect()
 }
 
 /// Whether a member reports that it is the only member of its cluster.
@@ -299,9 +261,8 @@ fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
     // Machines with data are restored first. Such a machine rejects the restore if the restored cluster would
     // start at a revision that is too low compared with the machine's old data. If the first machine rejects
     // it, no data has changed yet, and the old cluster can be started again.
-    let (with_data, empty): (Vec<_>, Vec<_>) = situation
-        .reachable()
-        .partition(|reachable| reachable.host.data != Data::None);
+    let (with_data, empty): (Vec<_>, Vec<_>) =
+        situation.reachable().partition(|reachable| reachable.host.data != Data::None);
     halt_all_but(situation, None)
         .or_else(|| with_data.into_iter().chain(empty).find_map(data_step))
         .unwrap_or(Step::Switch)
@@ -309,9 +270,7 @@ fn restore(situation: &Situation<'_>, cluster_id: &str) -> Step {
 
 /// Returns the machines from which a cluster can be forced.
 fn survivors<'a>(situation: &Situation<'a>) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
-    situation
-        .managed()
-        .filter(|reachable| matches!(reachable.host.data, Data::Of(_)))
+    situation.managed().filter(|reachable| matches!(reachable.host.data, Data::Of(_)))
 }
 
 /// Returns the survivor, if it is known to have been started with `--force-new-cluster`: either this run has
@@ -333,10 +292,8 @@ fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
 /// halts the first member that has not moved.
 fn choose_survivor(situation: &Situation<'_>) -> Next {
     let run_state = situation.run_state;
-    let is_checking_for_quorum = run_state
-        .halted
-        .iter()
-        .all(|index| situation.world.machines[*index].has_moved);
+    let is_checking_for_quorum =
+        run_state.halted.iter().all(|index| situation.world.machines[*index].has_moved);
     if is_checking_for_quorum {
         let is_untried = |reachable: &Reachable<'_>| {
             // Only the survivor's status report shows whether an interrupted run has already forced it. So a
@@ -359,10 +316,7 @@ fn choose_survivor(situation: &Situation<'_>) -> Next {
             reachable.host.failure.is_none() && (is_starting || reachable.host.is_in_transition())
         };
         if let Some(reachable) = survivors(situation).find(is_undecided) {
-            return Next::Wait(format!(
-                "{} to find out whether it has a quorum",
-                reachable.machine.name
-            ));
+            return Next::Wait(format!("{} to find out whether it has a quorum", reachable.machine.name));
         }
     }
     // The log of a running member could grow after it was read.
@@ -378,15 +332,9 @@ fn choose_survivor(situation: &Situation<'_>) -> Next {
     // voter wins, because its role need not change. A removed member comes last, because its log may belong
     // to a cluster that an earlier recovery abandoned.
     let newest_survivor = survivors(situation).max_by_key(|reachable| {
-        (
-            !reachable.host.was_removed,
-            run_state.log_ends.get(&reachable.index),
-            reachable.machine.role,
-        )
+        (!reachable.host.was_removed, run_state.log_ends.get(&reachable.index), reachable.machine.role)
     });
-    Next::Do(Step::Force(
-        newest_survivor.expect("`refusal` has found a survivor").index,
-    ))
+    Next::Do(Step::Force(newest_survivor.expect("`refusal` has found a survivor").index))
 }
 
 /// Returns the next step after the forced start of `survivor`.
@@ -429,8 +377,6 @@ fn halt_all_but(situation: &Situation<'_>, exception: Option<usize>) -> Option<S
     let may_run = |reachable: &Reachable<'_>| {
         reachable.host.is_running() || !situation.run_state.halted.contains(&reachable.index)
     };
-    let mut others = situation
-        .reachable()
-        .filter(|reachable| Some(reachable.index) != exception);
+    let mut others = situation.reachable().filter(|reachable| Some(reachable.index) != exception);
     others.find(may_run).map(|reachable| Step::Halt(reachable.index))
 }

@@ -9,27 +9,18 @@ use crate::cluster::world::{THE_BINARY, reads_pod_settings, version_numbers};
 /// Returns why the releases rule the run out, if they do.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     let world = situation.world;
-    if let Some(refusal) = world
-        .has_static_pods
-        .then(|| unsuitable_image(situation))
-        .flatten()
-    {
+    if let Some(refusal) = world.has_static_pods.then(|| unsuitable_image(situation)).flatten() {
         return Some(refusal);
     }
     // A recovery keeps the hosts' binaries, and could not tell whether its members are healthy.
     if situation.goal.recovery.is_some() {
-        let (name, version) = world
-            .running_versions
-            .iter()
-            .find(|(_, version)| is_too_old(version))?;
+        let (name, version) = world.running_versions.iter().find(|(_, version)| is_too_old(version))?;
         return Some(format!(
             "{name} runs Kelson {version}, but the commands of {KELSON_VERSION} manage only {PREVIOUS_RELEASE} and later. Run \
              the command with the binary of {version} itself"
         ));
     }
-    let installs = world
-        .hosts()
-        .any(|host| host.outdated.iter().any(|item| item == THE_BINARY));
+    let installs = world.hosts().any(|host| host.outdated.iter().any(|item| item == THE_BINARY));
     let binary = world.binary_version.as_deref().filter(|_| installs);
     if let Some(binary) = binary.filter(|binary| is_too_old(binary)) {
         return Some(format!(
@@ -38,15 +29,9 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         ));
     }
     // A quorum that serves without such a member has already refused it, and the run may repair it.
-    let is_cut_off = |version: &str| {
-        world
-            .serving_views()
-            .any(|view| skips_a_release(&view.version, version))
-    };
-    let mut members = world
-        .running_versions
-        .iter()
-        .filter(|(_, version)| !is_cut_off(version));
+    let is_cut_off =
+        |version: &str| world.serving_views().any(|view| skips_a_release(&view.version, version));
+    let mut members = world.running_versions.iter().filter(|(_, version)| !is_cut_off(version));
     members.find_map(|(name, version)| {
         let (other, remedy) = match binary {
             _ if is_too_old(version) => (

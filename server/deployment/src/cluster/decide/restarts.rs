@@ -28,11 +28,7 @@ pub(super) fn is_due(situation: &Situation<'_>, reachable: Reachable<'_>) -> boo
 fn may_run(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     // The initial members of a new cluster run before they have data.
     let is_bootstrapping = situation.world.lacks_bootstrap_record && reachable.host.is_running();
-    (is_bootstrapping
-        || matches!(
-            situation.standing(reachable),
-            Standing::Member | Standing::Unstarted
-        ))
+    (is_bootstrapping || matches!(situation.standing(reachable), Standing::Member | Standing::Unstarted))
         && !membership::awaits_replacement(situation, reachable)
 }
 
@@ -51,10 +47,7 @@ pub(super) fn next_not_serving(situation: &Situation<'_>) -> Option<Step> {
                 && !reachable.host.has_missing_files()
         }
     };
-    situation
-        .managed()
-        .find(is_next)
-        .map(|reachable| restart(situation, reachable))
+    situation.managed().find(is_next).map(|reachable| restart(situation, reachable))
 }
 
 /// Waits until each member that the run has started serves or has failed.
@@ -93,17 +86,13 @@ pub(super) fn next_serving(situation: &Situation<'_>) -> Option<Next> {
     });
     let first = *machines_to_restart.first()?;
     // A member that is starting may be about to complete the quorum. A refusal now would be premature.
-    if let Some(unsettled_machine) = situation
-        .reachable()
-        .find(|reachable| reachable.host.is_in_transition())
+    if let Some(unsettled_machine) = situation.reachable().find(|reachable| reachable.host.is_in_transition())
     {
         return Some(outcome::wait_for(unsettled_machine));
     }
     // The Kubernetes API would be down if the next member took its kube-apiserver along too. An interrupted
     // run may have restarted the former one. The next member's own restart may be what its API server needs.
-    let mut serving_machines = situation
-        .reachable()
-        .filter(|reachable| reachable.host.is_serving());
+    let mut serving_machines = situation.reachable().filter(|reachable| reachable.host.is_serving());
     if let Some(reachable) = serving_machines
         .clone()
         .find(|reachable| reachable.host.api_server == ApiServer::Starting)
@@ -121,9 +110,8 @@ pub(super) fn next_serving(situation: &Situation<'_>) -> Option<Next> {
         return (!situation.changes_members())
             .then(|| Next::Refuse(outcome::halted_rollout(situation, machine, &machines_to_restart)));
     }
-    if let Some(reachable) = machines_to_restart
-        .iter()
-        .find(|reachable| quorum::may_stop(situation, **reachable))
+    if let Some(reachable) =
+        machines_to_restart.iter().find(|reachable| quorum::may_stop(situation, **reachable))
     {
         return Some(Next::Do(restart(situation, *reachable)));
     }

@@ -37,40 +37,25 @@ pub(super) enum Standing {
 impl<'a> Situation<'a> {
     pub(super) fn new(world: &'a World, goal: &'a Goal, run_state: &'a RunState) -> Self {
         let serving_hosts = world.hosts().filter(|host| host.is_serving());
-        let serving_view = serving_hosts
-            .filter_map(|host| host.view.as_ref())
-            .max_by_key(|view| view.applied_index);
-        Self {
-            world,
-            goal,
-            run_state,
-            serving_view,
-        }
+        let serving_view =
+            serving_hosts.filter_map(|host| host.view.as_ref()).max_by_key(|view| view.applied_index);
+        Self { world, goal, run_state, serving_view }
     }
 
     /// Returns the reachable machines.
     pub(super) fn reachable(&self) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
         let machines = self.world.machines.iter().enumerate();
-        machines.filter_map(|(index, machine)| {
-            Some(Reachable {
-                index,
-                machine,
-                host: machine.host()?,
-            })
-        })
+        machines.filter_map(|(index, machine)| Some(Reachable { index, machine, host: machine.host()? }))
     }
 
     /// Returns the reachable machines that this run makes match the cluster directory.
     pub(super) fn managed(&self) -> impl Iterator<Item = Reachable<'a>> + Clone + use<'a> {
-        self.reachable()
-            .filter(|reachable| reachable.machine.intent.is_managed())
+        self.reachable().filter(|reachable| reachable.machine.intent.is_managed())
     }
 
     /// Returns the report with the newest member list, which may be outdated while no member serves.
     pub(super) fn newest_view(&self) -> Option<&'a View> {
-        let views = self
-            .reachable()
-            .filter_map(|reachable| reachable.host.view.as_ref());
+        let views = self.reachable().filter_map(|reachable| reachable.host.view.as_ref());
         self.serving_view.or(views.max_by_key(|view| view.applied_index))
     }
 
@@ -92,11 +77,9 @@ impl<'a> Situation<'a> {
 
     /// Whether the cluster lists the member of `machine` at another address than the machine has.
     pub(super) fn is_listed_elsewhere(&self, machine: &Machine) -> bool {
-        let entry = self.newest_view().and_then(|view| {
-            view.members
-                .iter()
-                .find(|entry| has_data_of(machine, view, entry))
-        });
+        let entry = self
+            .newest_view()
+            .and_then(|view| view.members.iter().find(|entry| has_data_of(machine, view, entry)));
         entry.is_some_and(|entry| !entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url)))
     }
 
@@ -105,10 +88,7 @@ impl<'a> Situation<'a> {
     pub(super) fn entry_in(view: &'a View, machine: &Machine) -> Option<&'a Entry> {
         let has_url = |entry: &&Entry| entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url));
         let has_data = |entry: &&Entry| has_data_of(machine, view, entry);
-        view.members
-            .iter()
-            .find(has_url)
-            .or_else(|| view.members.iter().find(has_data))
+        view.members.iter().find(has_url).or_else(|| view.members.iter().find(has_data))
     }
 
     /// Returns the current entry for `machine`.
@@ -118,27 +98,17 @@ impl<'a> Situation<'a> {
 
     /// Whether the cluster directory has the member `entry` of `view`.
     pub(super) fn is_in_directory(&self, view: &'a View, entry: &Entry) -> bool {
-        let mut staying_machines = self
-            .world
-            .machines
-            .iter()
-            .filter(|machine| machine.intent != Intent::Leave);
+        let mut staying_machines =
+            self.world.machines.iter().filter(|machine| machine.intent != Intent::Leave);
         staying_machines.any(|machine| Self::entry_in(view, machine).is_some_and(|own| own.id == entry.id))
     }
 
     /// Whether the command removes the member `entry`, or excludes it with `--without`.
     pub(super) fn is_excluded(&self, entry: &Entry) -> bool {
-        let mut leaving_machines = self
-            .world
-            .machines
-            .iter()
-            .filter(|machine| machine.intent == Intent::Leave);
+        let mut leaving_machines =
+            self.world.machines.iter().filter(|machine| machine.intent == Intent::Leave);
         leaving_machines.any(|machine| entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url)))
-            || self
-                .goal
-                .excluded_members
-                .iter()
-                .any(|word| word == entry.label())
+            || self.goal.excluded_members.iter().any(|word| word == entry.label())
     }
 
     /// Compares a machine's data with the current member list.

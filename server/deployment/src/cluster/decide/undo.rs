@@ -38,9 +38,8 @@ pub(crate) fn restarts(before: &World, now: &World, goal: &Goal, run_state: &Run
             && !reachable.machine.has_moved
             && former_host(reachable).is_some_and(|former| former.is_running())
     };
-    let machines = situation
-        .reachable()
-        .filter(|reachable| was_stopped(reachable) && is_still_listed(reachable));
+    let machines =
+        situation.reachable().filter(|reachable| was_stopped(reachable) && is_still_listed(reachable));
     machines.map(|reachable| Step::Start(reachable.index)).collect()
 }
 
@@ -60,8 +59,7 @@ pub(crate) fn halts(before: &World, now: &World, goal: &Goal, run_state: &RunSta
         let is_member = situation.entry(reachable.machine).is_some() && reachable.host.identity().is_some();
         !reachable.host.is_serving() && !is_member && (has_exited || reachable.host.data == Data::None)
     };
-    let machines = situation
-        .managed()
-        .filter(|reachable| was_enabled_by_run(reachable) && does_not_work(reachable));
+    let machines =
+        situation.managed().filter(|reachable| was_enabled_by_run(reachable) && does_not_work(reachable));
     machines.map(|reachable| Step::Halt(reachable.index)).collect()
 }

@@ -92,10 +92,7 @@ impl Item {
 
     /// Whether the machine has lost this file. An empty file is more likely damaged than edited.
     pub(super) fn is_lost_file(&self, facts: &Facts) -> bool {
-        matches!(self, Self::File(_))
-            && self
-                .on_machine(facts)
-                .is_none_or(|digest| digest == sha256_hex(b""))
+        matches!(self, Self::File(_)) && self.on_machine(facts).is_none_or(|digest| digest == sha256_hex(b""))
     }
 
     fn default_place(&self) -> Option<&'static str> {

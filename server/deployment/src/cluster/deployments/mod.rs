@@ -62,12 +62,7 @@ pub(super) struct Deployments {
 
 impl Deployments {
     pub(super) fn new(claims: Claims) -> Self {
-        Self {
-            claims,
-            record: Record::default(),
-            meant: BTreeMap::new(),
-            trusts_copy: None,
-        }
+        Self { claims, record: Record::default(), meant: BTreeMap::new(), trusts_copy: None }
     }
 
     /// Returns the file that each machine should have.
@@ -134,16 +129,12 @@ impl Deployments {
     pub(super) fn note_rollback<R: ReadsFacts>(&mut self, sites: &[Site<R>], index: usize) {
         // A value that other members run with is to blame only if the delivery had no untried one.
         let is_untried = |(item, value): &(Item, Value)| {
-            !self
-                .record
-                .standing(&sites[index].wanted.name, item, value)
-                .is_current
+            !self.record.standing(&sites[index].wanted.name, item, value).is_current
         };
         let (untried, proven): (Vec<_>, Vec<_>) =
             self.pending(&sites[index]).into_iter().partition(is_untried);
         for (item, value) in if untried.is_empty() { proven } else { untried } {
-            self.record
-                .push(Mark::Failed, &sites[index].wanted.name, &item, &value);
+            self.record.push(Mark::Failed, &sites[index].wanted.name, &item, &value);
             for site in sites.iter().filter(|site| is_applied(site)) {
                 let (name, value) = (&site.wanted.name, item.in_member(&site.wanted));
                 let standing = self.record.standing(name, &item, &value);
@@ -180,19 +171,12 @@ impl Deployments {
                             || !self.record.standing(name, item, value).is_superseded)
                 });
                 self.record.deploy(
-                    if site.is_serving() {
-                        Mark::Deployed
-                    } else {
-                        Mark::Missed
-                    },
+                    if site.is_serving() { Mark::Deployed } else { Mark::Missed },
                     name,
                     &values,
                 );
             }
-            if sites
-                .iter()
-                .all(|other| other.wanted.name != *name || other.intent == Intent::Leave)
-            {
+            if sites.iter().all(|other| other.wanted.name != *name || other.intent == Intent::Leave) {
                 self.record.remove(name);
             }
         }
@@ -240,21 +224,13 @@ impl Deployments {
 
     /// Returns the machine's values that were sent, and have had no outcome yet.
     fn pending<R>(&self, site: &Site<R>) -> Vec<(Item, Value)> {
-        let values = self
-            .items(site)
-            .into_iter()
-            .map(|item| (item.clone(), item.on_machine(&site.facts)));
-        values
-            .filter(|(item, value)| self.record.is_pending(&site.wanted.name, item, value))
-            .collect()
+        let values = self.items(site).into_iter().map(|item| (item.clone(), item.on_machine(&site.facts)));
+        values.filter(|(item, value)| self.record.is_pending(&site.wanted.name, item, value)).collect()
     }
 
     /// Returns the directory's values that are not the current ones, or that have failed.
     fn unsettled<R>(&self, site: &Site<R>) -> Vec<(Item, Value)> {
-        let values = self
-            .items(site)
-            .into_iter()
-            .map(|item| (item.clone(), item.in_member(&site.wanted)));
+        let values = self.items(site).into_iter().map(|item| (item.clone(), item.in_member(&site.wanted)));
         values
             .filter(|(item, value)| !self.record.standing(&site.wanted.name, item, value).is_settled())
             .collect()
@@ -265,9 +241,8 @@ impl Deployments {
     fn logged_items<R: ReadsFacts>(&self, sites: &[Site<R>], index: usize) -> Vec<Item> {
         let site = &sites[index];
         let is_asked = |other: usize| sites[other].is_own() && (other == index || !site.was_installed);
-        let logs = (0..sites.len())
-            .filter(|other| is_asked(*other))
-            .map(|other| &sites[other].facts.trust_log);
+        let logs =
+            (0..sites.len()).filter(|other| is_asked(*other)).map(|other| &sites[other].facts.trust_log);
         let undelivered = logs.fold(site.wanted.log(), |lines: Log, log| lines.without(log));
         let is_changed_by = |item: &Item, change: Change<'_>| match (item, change) {
             (Item::Variable(own), Change::Set { variable }) => own == variable,
@@ -293,16 +268,11 @@ impl Deployments {
     /// another member, so those of the members with the same value count.
     fn standings<R>(&self, sites: &[Site<R>], index: usize, item: &Item) -> Vec<Standing> {
         let (site, value) = (&sites[index], item.in_member(&sites[index].wanted));
-        let models = sites
-            .iter()
-            .enumerate()
-            .filter(|(other, model)| match self.has_lines(site) {
-                true => *other == index,
-                false => self.has_lines(model) && item.in_member(&model.wanted) == value,
-            });
-        models
-            .map(|(_, model)| self.record.standing(&model.wanted.name, item, &value))
-            .collect()
+        let models = sites.iter().enumerate().filter(|(other, model)| match self.has_lines(site) {
+            true => *other == index,
+            false => self.has_lines(model) && item.in_member(&model.wanted) == value,
+        });
+        models.map(|(_, model)| self.record.standing(&model.wanted.name, item, &value)).collect()
     }
 
     fn judge<R: ReadsFacts>(&self, sites: &[Site<R>], index: usize, directory: &str) -> Held {
@@ -310,15 +280,9 @@ impl Deployments {
         if !site.intent.is_managed() || site.remote.is_err() {
             return held;
         }
-        let serials = site
-            .wanted
-            .peer_certificate()
-            .map(|certificate| self.serials_with_key_of(&certificate));
-        if serials
-            .iter()
-            .flatten()
-            .any(|serial| peer_list::has(&site.wanted.files, serial))
-        {
+        let serials =
+            site.wanted.peer_certificate().map(|certificate| self.serials_with_key_of(&certificate));
+        if serials.iter().flatten().any(|serial| peer_list::has(&site.wanted.files, serial)) {
             held.revocation = Some(format!(
                 "the cluster directory has the peer key that was revoked when this member left the cluster, so this copy is outdated. \
                  Run 'kelson cluster pull {directory}', and then run this command again"
@@ -355,9 +319,8 @@ impl Deployments {
             });
             let is_overruled =
                 |verdict: &Verdict| self.claims.allows_revert && matches!(verdict, Verdict::Refuse(_));
-            let Some(verdict) = verdicts
-                .filter(|verdict| !is_overruled(verdict))
-                .find(|verdict| *verdict != Verdict::Deploy)
+            let Some(verdict) =
+                verdicts.filter(|verdict| !is_overruled(verdict)).find(|verdict| *verdict != Verdict::Deploy)
             else {
                 continue;
             };
@@ -369,9 +332,8 @@ impl Deployments {
                 doubts.entry(doubt).or_default().push(item);
             }
         }
-        held.refusal = doubts
-            .pop_first()
-            .map(|(doubt, items)| refusal(sites, index, doubt, &items, directory));
+        held.refusal =
+            doubts.pop_first().map(|(doubt, items)| refusal(sites, index, doubt, &items, directory));
         held
     }
 }

@@ -54,14 +54,8 @@ impl Line {
 }
 
 fn hash(key: &str, value: &Value) -> String {
-    let text = value
-        .as_ref()
-        .map(|value| format!("={value}"))
-        .unwrap_or_default();
-    let tag = hmac::sign(
-        &hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()),
-        text.as_bytes(),
-    );
+    let text = value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), text.as_bytes());
     hex(&tag.as_ref()[..16])
 }
 
@@ -129,12 +123,7 @@ impl Record {
                     "file" => Item::File(name.to_owned()),
                     _ => return None,
                 };
-                let line = Line {
-                    serial,
-                    mark,
-                    key: key.to_owned(),
-                    hash: hash.to_owned(),
-                };
+                let line = Line { serial, mark, key: key.to_owned(), hash: hash.to_owned() };
                 self.insert(member, item, line);
             }
             _ => return None,
@@ -158,9 +147,7 @@ impl Record {
     fn trim(&mut self) {
         for (member, removal) in &self.removals {
             if let Some(items) = self.members.get_mut(member) {
-                items
-                    .values_mut()
-                    .for_each(|lines| lines.retain(|line| line.serial > *removal));
+                items.values_mut().for_each(|lines| lines.retain(|line| line.serial > *removal));
                 items.retain(|_, lines| !lines.is_empty());
             }
         }
@@ -172,22 +159,11 @@ impl Record {
         let mut numbered = Vec::new();
         for (member, items) in &self.members {
             for (item, lines) in items {
-                let kind = if matches!(item, Item::File(_)) {
-                    "file"
-                } else {
-                    "variable"
-                };
-                numbered.extend(lines.iter().map(
-                    |Line {
-                         serial,
-                         mark,
-                         key,
-                         hash,
-                     }| {
-                        let (_, mark) = MARKS[*mark as usize];
-                        (*serial, format!("{mark} {member} {key} {hash} {kind} {item}"))
-                    },
-                ));
+                let kind = if matches!(item, Item::File(_)) { "file" } else { "variable" };
+                numbered.extend(lines.iter().map(|Line { serial, mark, key, hash }| {
+                    let (_, mark) = MARKS[*mark as usize];
+                    (*serial, format!("{mark} {member} {key} {hash} {kind} {item}"))
+                }));
             }
         }
         numbered
@@ -204,12 +180,7 @@ impl Record {
     pub(super) fn push(&mut self, mark: Mark, member: &str, item: &Item, value: &Value) {
         self.last_serial += 1;
         let key = hex(&rand::random::<[u8; 8]>());
-        let line = Line {
-            serial: self.last_serial,
-            mark,
-            hash: hash(&key, value),
-            key,
-        };
+        let line = Line { serial: self.last_serial, mark, hash: hash(&key, value), key };
         self.insert(member, item.clone(), line);
     }
 
@@ -278,12 +249,7 @@ impl Record {
         let lines = self.lines(member, item);
         let own: Vec<_> = lines.clone().filter(|line| line.has(value)).collect();
         let has_been_deployed = || {
-            let mut lines = self
-                .members
-                .get(member)
-                .into_iter()
-                .flat_map(BTreeMap::values)
-                .flatten();
+            let mut lines = self.members.get(member).into_iter().flat_map(BTreeMap::values).flatten();
             lines.any(Line::is_deployment)
         };
         let is_current = match lines.rev().find(|line| line.is_deployment()) {

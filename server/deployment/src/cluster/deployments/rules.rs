@@ -47,12 +47,7 @@ pub(super) enum Doubt {
 }
 
 pub(super) fn verdict(occasion: Occasion, difference: Difference) -> Verdict {
-    let Difference {
-        standing,
-        is_meant,
-        is_place,
-        ..
-    } = difference;
+    let Difference { standing, is_meant, is_place, .. } = difference;
     let is_new = !standing.is_current && !standing.is_superseded;
     let doubt = match occasion {
         _ if standing.is_superseded && !is_meant => Some(Doubt::Superseded),

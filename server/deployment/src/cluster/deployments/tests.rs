@@ -35,9 +35,7 @@ const BAD: &str = "bad";
 
 fn value_in(files: &Files, item: &str) -> String {
     match item {
-        "extra" => files
-            .get(item)
-            .map(|contents| String::from_utf8_lossy(contents).into_owned()),
+        "extra" => files.get(item).map(|contents| String::from_utf8_lossy(contents).into_owned()),
         _ => variables_in(files).remove(item),
     }
     .unwrap_or_default()
@@ -66,9 +64,7 @@ struct Machine {
 
 impl Machine {
     fn start(&mut self) -> bool {
-        let is_sound = ITEMS
-            .iter()
-            .all(|item| !value_in(&self.files, item).starts_with(BAD));
+        let is_sound = ITEMS.iter().all(|item| !value_in(&self.files, item).starts_with(BAD));
         self.running = (is_sound && self.has_data).then(|| self.files.clone());
         is_sound
     }
@@ -76,35 +72,21 @@ impl Machine {
 
 impl ReadsFacts for Rc<RefCell<Machine>> {
     fn read_facts(&mut self, _: &DesiredMember, wanted: &DesiredMember) -> anyhow::Result<Facts> {
-        let Machine {
-            has_data,
-            files,
-            running,
-            record,
-            ..
-        } = &*self.borrow();
+        let Machine { has_data, files, running, record, .. } = &*self.borrow();
         let file = |path: &str| files.get(path).cloned().unwrap_or_default();
         let digests = files.iter().filter(|(path, _)| wanted.files.contains_key(*path));
         Ok(Facts {
             is_running: running.is_some(),
             environment: running.as_ref().map(variables_in),
-            is_stale: running
-                .as_ref()
-                .is_some_and(|running| running.get("extra") != files.get("extra")),
+            is_stale: running.as_ref().is_some_and(|running| running.get("extra") != files.get("extra")),
             settings: files.contains_key(MEMBER_SETTINGS).then(|| variables_in(files)),
             settings_file: file(MEMBER_SETTINGS),
             flattened: variables_in(files),
             keys: file("data.keys"),
             trust_log: Log::parse(&file(trust_log::FILE)),
             deployments: record.clone(),
-            digests: digests
-                .map(|(path, contents)| (path.clone(), sha256_hex(contents)))
-                .collect(),
-            data: if *has_data {
-                Data::Of(Identity::default())
-            } else {
-                Data::None
-            },
+            digests: digests.map(|(path, contents)| (path.clone(), sha256_hex(contents))).collect(),
+            data: if *has_data { Data::Of(Identity::default()) } else { Data::None },
             ..Facts::default()
         })
     }
@@ -153,17 +135,9 @@ impl Run {
 
     fn refusal(&self) -> Option<String> {
         let machines = observe::machines(&self.sites, "DIR", &BTreeSet::new());
-        let (undone, _) = observe::undone_change(
-            &self.sites,
-            &machines,
-            None,
-            self.deployments.claims.allows_revert,
-        );
-        undone.or_else(|| {
-            machines
-                .iter()
-                .find_map(|machine| machine.host()?.obstacle.clone())
-        })
+        let (undone, _) =
+            observe::undone_change(&self.sites, &machines, None, self.deployments.claims.allows_revert);
+        undone.or_else(|| machines.iter().find_map(|machine| machine.host()?.obstacle.clone()))
     }
 }
 
@@ -172,19 +146,10 @@ impl Lab {
     fn new() -> (Self, Copy) {
         let scratch = tempfile::tempdir().unwrap();
         let members = (0..MEMBERS).map(|index| format!("m{index}=10.0.0.{}", index + 1));
-        let words: Vec<_> = [scratch.path().display().to_string()]
-            .into_iter()
-            .chain(members)
-            .collect();
-        (init::COMMAND.run)(
-            &init::COMMAND.parse(&words, &[]).unwrap().unwrap(),
-            &mut Vec::new(),
-        )
-        .unwrap();
+        let words: Vec<_> = [scratch.path().display().to_string()].into_iter().chain(members).collect();
+        (init::COMMAND.run)(&init::COMMAND.parse(&words, &[]).unwrap().unwrap(), &mut Vec::new()).unwrap();
         let directory = Directory::open(scratch.path()).unwrap();
-        let members = Layout::read(&directory, Layout::locations(&directory).unwrap())
-            .unwrap()
-            .members;
+        let members = Layout::read(&directory, Layout::locations(&directory).unwrap()).unwrap().members;
         let mut copy: Copy = members.iter().map(|member| member.files.clone()).collect();
         copy.iter_mut().for_each(|files| set(files, "extra", "initial"));
         let machines = (0..MEMBERS).map(|_| Rc::default()).collect();
@@ -194,14 +159,9 @@ impl Lab {
     /// Returns a cluster that runs, and its directory.
     fn running() -> (Self, Copy) {
         let (lab, copy) = Self::new();
-        lab.machines
-            .iter()
-            .for_each(|machine| machine.borrow_mut().has_data = true);
+        lab.machines.iter().for_each(|machine| machine.borrow_mut().has_data = true);
         for (machine, files) in lab.machines.iter().zip(&copy) {
-            machine
-                .borrow_mut()
-                .files
-                .insert("peer-ca.crt".to_owned(), files["peer-ca.crt"].clone());
+            machine.borrow_mut().files.insert("peer-ca.crt".to_owned(), files["peer-ca.crt"].clone());
         }
         assert_eq!(lab.run(&copy, Command::Apply, Claims::default()), Ending::Done);
         (lab, copy)
@@ -233,29 +193,15 @@ impl Lab {
                 Command::Restore => (Intent::Join, Scope::Members),
                 Command::Restart => (Intent::Keep, Scope::Nothing),
             };
-            let wanted = self.members[index]
-                .with_files(&copy[index], &Unit::default())
-                .unwrap();
+            let wanted = self.members[index].with_files(&copy[index], &Unit::default()).unwrap();
             let machine = Rc::clone(&self.machines[index]);
             let is_off = machine.borrow().is_off;
-            Site::new(
-                wanted,
-                intent,
-                scope,
-                if is_off {
-                    Err(anyhow!("no route"))
-                } else {
-                    Ok(machine)
-                },
-            )
+            Site::new(wanted, intent, scope, if is_off { Err(anyhow!("no route")) } else { Ok(machine) })
         };
         let is_recovery = command == Command::Restore;
         let mut run = Run {
             sites: (0..MEMBERS).map(site).collect(),
-            deployments: Deployments::new(Claims {
-                is_recovery,
-                ..claims
-            }),
+            deployments: Deployments::new(Claims { is_recovery, ..claims }),
         };
         run.refresh();
         if is_recovery {
@@ -293,22 +239,13 @@ impl Lab {
 
 fn edited(copy: &Copy, members: &[usize], item: &str, value: &str) -> Copy {
     let mut copy = copy.clone();
-    members
-        .iter()
-        .for_each(|member| set(&mut copy[*member], item, value));
+    members.iter().for_each(|member| set(&mut copy[*member], item, value));
     copy
 }
 
 const ALL: &[usize] = &[0, 1, 2];
-const PLAIN: Claims = Claims {
-    allows_revert: false,
-    is_recovery: false,
-    is_marked: false,
-};
-const REVERT: Claims = Claims {
-    allows_revert: true,
-    ..PLAIN
-};
+const PLAIN: Claims = Claims { allows_revert: false, is_recovery: false, is_marked: false };
+const REVERT: Claims = Claims { allows_revert: true, ..PLAIN };
 
 /// Each edit has a value that no earlier edit had, so a higher number is a later value. One operator edits
 /// the newest copy, and anybody may run a command from an earlier one.
@@ -327,33 +264,22 @@ fn no_command_returns_to_an_earlier_or_failed_value_and_the_newest_copy_is_never
         let mut has_untried_edit = false;
         for number in 0..ACTIONS_PER_SEED {
             for (member, item) in (0..MEMBERS).flat_map(|member| ITEMS.map(|item| (member, item))) {
-                let running = lab.machines[member]
-                    .borrow()
-                    .running
-                    .as_ref()
-                    .map(|files| value_in(files, item));
+                let running =
+                    lab.machines[member].borrow().running.as_ref().map(|files| value_in(files, item));
                 history.entry((member, item)).or_default().extend(running);
             }
             // At most one machine is off or lost at a time, so every two runs share a machine.
-            let (machine, item) = (
-                random.random_range(0..MEMBERS),
-                ITEMS[random.random_range(0..ITEMS.len())],
-            );
-            let (mut copy, mut command) = (
-                copies[random.random_range(0..copies.len())].clone(),
-                Command::Apply,
-            );
+            let (machine, item) =
+                (random.random_range(0..MEMBERS), ITEMS[random.random_range(0..ITEMS.len())]);
+            let (mut copy, mut command) =
+                (copies[random.random_range(0..copies.len())].clone(), Command::Apply);
             let action = random.random_range(0..9);
             match action {
                 0..4 => {
                     let value = format!("{}{number}", if action == 0 { BAD } else { "good" });
                     copy = edited(
                         &newest,
-                        if random.random() {
-                            ALL
-                        } else {
-                            std::slice::from_ref(&machine)
-                        },
+                        if random.random() { ALL } else { std::slice::from_ref(&machine) },
                         item,
                         &value,
                     );
@@ -381,14 +307,8 @@ fn no_command_returns_to_an_earlier_or_failed_value_and_the_newest_copy_is_never
                     let values = &history[&(member, item)];
                     let is_earlier = values.contains(&after) && values.last() != Some(&after);
                     let is_kept = *before == after || lab.machines[member].borrow().files.is_empty();
-                    assert!(
-                        is_kept || !is_earlier,
-                        "seed {seed}: m{member} returns to {after}: {trace:#?}"
-                    );
-                    assert!(
-                        !after.starts_with(BAD),
-                        "seed {seed}: m{member} has {after}: {trace:#?}"
-                    );
+                    assert!(is_kept || !is_earlier, "seed {seed}: m{member} returns to {after}: {trace:#?}");
+                    assert!(!after.starts_with(BAD), "seed {seed}: m{member} has {after}: {trace:#?}");
                 }
             }
             match (&ending, action) {
@@ -416,17 +336,9 @@ fn no_command_returns_to_an_earlier_or_failed_value_and_the_newest_copy_is_never
                 (Ending::Done, _) => rescues += usize::from(command != Command::Apply),
             }
         }
-        assert_eq!(
-            lab.run(&newest, Command::Apply, PLAIN),
-            Ending::Done,
-            "seed {seed}: {trace:#?}"
-        );
+        assert_eq!(lab.run(&newest, Command::Apply, PLAIN), Ending::Done, "seed {seed}: {trace:#?}");
     }
-    assert!(
-        [refusals, rollbacks, rescues]
-            .iter()
-            .all(|count| *count >= SEEDS as usize / 2)
-    );
+    assert!([refusals, rollbacks, rescues].iter().all(|count| *count >= SEEDS as usize / 2));
 }
 
 #[test]
@@ -435,14 +347,9 @@ fn a_return_to_an_earlier_value_needs_set_or_the_flag() {
     let restricted = edited(&old, ALL, "FIRST", "1");
     let mut with_set = old.clone();
     let line = Change::Set { variable: "FIRST" }.line().unwrap();
-    with_set
-        .iter_mut()
-        .for_each(|files| drop(files.insert(trust_log::FILE.to_owned(), line.clone().into())));
+    with_set.iter_mut().for_each(|files| drop(files.insert(trust_log::FILE.to_owned(), line.clone().into())));
     for (claims_to_restrict, copy, claims) in [(PLAIN, &old, REVERT), (REVERT, &with_set, PLAIN)] {
-        assert_eq!(
-            lab.run(&restricted, Command::Apply, claims_to_restrict),
-            Ending::Done
-        );
+        assert_eq!(lab.run(&restricted, Command::Apply, claims_to_restrict), Ending::Done);
         let Ending::Refused(refusal) = lab.run(&old, Command::Apply, PLAIN) else {
             panic!("the restriction is lifted");
         };
@@ -474,10 +381,7 @@ fn a_rescue_follows_the_table() {
         };
         let new = edited(&old, ALL, "FIRST", "new");
         assert_eq!(rescue(&new), Ending::Done);
-        assert_eq!(
-            lab.value(member, "FIRST"),
-            if command == Command::Restore { "" } else { "new" }
-        );
+        assert_eq!(lab.value(member, "FIRST"), if command == Command::Restore { "" } else { "new" });
 
         assert_eq!(lab.run(&new, Command::Apply, PLAIN), Ending::Done);
         set(&mut lab.machines[member].borrow_mut().files, "SECOND", "by hand");
@@ -494,10 +398,7 @@ fn a_rescue_follows_the_table() {
 #[test]
 fn a_revert_on_the_machines_is_kept_and_then_recorded() {
     let (lab, first) = Lab::running();
-    let (good, harmful) = (
-        edited(&first, ALL, "FIRST", "1"),
-        edited(&first, ALL, "FIRST", "2"),
-    );
+    let (good, harmful) = (edited(&first, ALL, "FIRST", "1"), edited(&first, ALL, "FIRST", "2"));
     for copy in [&good, &harmful] {
         assert_eq!(lab.run(copy, Command::Apply, PLAIN), Ending::Done);
     }
@@ -515,10 +416,7 @@ fn a_revert_on_the_machines_is_kept_and_then_recorded() {
 #[test]
 fn a_member_that_has_missed_a_value_has_not_reverted_it() {
     let (lab, first) = Lab::running();
-    let (old, new) = (
-        edited(&first, ALL, "FIRST", "1"),
-        edited(&first, ALL, "FIRST", "2"),
-    );
+    let (old, new) = (edited(&first, ALL, "FIRST", "1"), edited(&first, ALL, "FIRST", "2"));
     for (copy, is_off) in [(&old, false), (&new, true)] {
         lab.machines[2].borrow_mut().is_off = is_off;
         assert_eq!(lab.run(copy, Command::Apply, PLAIN), Ending::Done);
@@ -532,42 +430,21 @@ fn a_member_that_has_missed_a_value_has_not_reverted_it() {
 #[test]
 fn a_copy_that_may_be_older_than_the_record_has_no_new_values() {
     let (lab, first) = Lab::running();
-    let (old, current) = (
-        edited(&first, ALL, "FIRST", "1"),
-        edited(&first, ALL, "FIRST", "3"),
-    );
+    let (old, current) = (edited(&first, ALL, "FIRST", "1"), edited(&first, ALL, "FIRST", "3"));
     assert_eq!(lab.run(&current, Command::Apply, PLAIN), Ending::Done);
     // Release 0.10.0 keeps no record.
-    lab.machines
-        .iter()
-        .for_each(|machine| machine.borrow_mut().record.clear());
+    lab.machines.iter().for_each(|machine| machine.borrow_mut().record.clear());
     lab.lose_data(0);
     assert_eq!(lab.run(&old, Command::Replace(0), PLAIN), Ending::Done);
     assert_eq!(lab.value(0, "FIRST"), "3");
     for has_record in [true, false] {
-        lab.machines
-            .iter()
-            .filter(|_| !has_record)
-            .for_each(|machine| machine.borrow_mut().record.clear());
+        lab.machines.iter().filter(|_| !has_record).for_each(|machine| machine.borrow_mut().record.clear());
         lab.reinstall(1);
-        assert!(matches!(
-            lab.run(&old, Command::Replace(1), PLAIN),
-            Ending::Refused(_)
-        ));
+        assert!(matches!(lab.run(&old, Command::Replace(1), PLAIN), Ending::Refused(_)));
         assert_eq!(lab.run(&current, Command::Replace(1), PLAIN), Ending::Done);
     }
     lab.lose_data(0);
-    assert_eq!(
-        lab.run(
-            &old,
-            Command::Replace(0),
-            Claims {
-                is_marked: true,
-                ..PLAIN
-            }
-        ),
-        Ending::Done
-    );
+    assert_eq!(lab.run(&old, Command::Replace(0), Claims { is_marked: true, ..PLAIN }), Ending::Done);
     assert_eq!(lab.value(0, "FIRST"), "1");
 }
 
@@ -585,10 +462,7 @@ fn the_first_format_is_read_and_written_unchanged() {
     assert_eq!(standing(quota(), None), [false, true, false]);
     assert_eq!(standing(quota(), Some("1GiB")), [true, false, false]);
     assert_eq!(standing(quota(), Some("much")), [false, false, true]);
-    assert_eq!(
-        standing(Item::File("a b".to_owned()), Some("00")),
-        [true, false, false]
-    );
+    assert_eq!(standing(Item::File("a b".to_owned()), Some("00")), [true, false, false]);
     assert!(record.is_partial() && !record.has_member("m2"));
 }
 

@@ -32,13 +32,9 @@ pub(crate) struct Binary {
 impl Binary {
     /// Returns the file at `path`, or else the running program.
     pub(crate) fn new(path: Option<PathBuf>, recipients: Recipients) -> anyhow::Result<Self> {
-        let description = path
-            .as_deref()
-            .map_or_else(|| Some(usage::version()), version_output)
-            .unwrap_or_default();
-        let version = description
-            .lines()
-            .find_map(|line| line.strip_prefix("Kelson Version: "));
+        let description =
+            path.as_deref().map_or_else(|| Some(usage::version()), version_output).unwrap_or_default();
+        let version = description.lines().find_map(|line| line.strip_prefix("Kelson Version: "));
         let path = match path {
             Some(path) if path.is_file() => path,
             Some(path) => bail!("--binary {} is not a file", path.display()),
@@ -67,18 +63,13 @@ impl Binary {
     /// Returns its SHA-256. Most runs install nothing, so the file is read only at the first call.
     pub(crate) fn digest(&self) -> anyhow::Result<&str> {
         let digest = self.digest.get_or_init(|| sha256_hex_of_file(&self.path));
-        digest
-            .as_deref()
-            .map_err(|error| anyhow!("cannot read {}: {error}", self.path.display()))
+        digest.as_deref().map_err(|error| anyhow!("cannot read {}: {error}", self.path.display()))
     }
 }
 
 /// Returns what the program at `path` prints for `--version`, if it runs.
 fn version_output(path: &Path) -> Option<String> {
     // A relative path without a slash would be looked up in `PATH`.
-    let output = Command::new(std::path::absolute(path).ok()?)
-        .arg("--version")
-        .output()
-        .ok()?;
+    let output = Command::new(std::path::absolute(path).ok()?).arg("--version").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }

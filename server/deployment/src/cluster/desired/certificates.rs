@@ -56,7 +56,5 @@ pub(super) fn check<'a>(
 
 /// Returns a temporary directory that no other user can enter.
 pub(super) fn private_directory() -> std::io::Result<tempfile::TempDir> {
-    tempfile::Builder::new()
-        .permissions(std::fs::Permissions::from_mode(0o700))
-        .tempdir()
+    tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir()
 }

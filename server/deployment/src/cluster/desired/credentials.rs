@@ -49,10 +49,7 @@ impl Credentials {
             std::fs::write(&copy, directory.read(&file)?)?;
             Ok(Some(copy))
         };
-        let mut access = Access {
-            credentials: login,
-            ..Access::default()
-        };
+        let mut access = Access { credentials: login, ..Access::default() };
         access.tls.trusted_ca_file = locate(&files.ca_file)?;
         let path = &layout.quoted_path;
         // Without this check, the system's CAs would be used, and every member would look untrustworthy.

@@ -25,9 +25,7 @@ impl Destinations {
         let with_variables = |location: Location| {
             let mut variables = settings.clone();
             variables.retain(|name, _| {
-                location
-                    .provider()
-                    .is_some_and(|provider| Role::of(provider, name).is_some())
+                location.provider().is_some_and(|provider| Role::of(provider, name).is_some())
             });
             (location, variables)
         };
@@ -41,29 +39,20 @@ impl Destinations {
     /// whose site need not reach the bucket.
     pub(crate) fn required_by(settings: &Variables) -> Self {
         let mut destinations = Self::of(settings);
-        destinations
-            .archive
-            .take_if(|_| is_on(settings, "ETCD_WITNESS") || is_on(settings, "ETCD_REPLICA"));
+        destinations.archive.take_if(|_| is_on(settings, "ETCD_WITNESS") || is_on(settings, "ETCD_REPLICA"));
         destinations
     }
 
     /// Returns those of these destinations that `former` lacks, or reaches with other variables.
     pub(crate) fn changed_from(mut self, former: &Self) -> Self {
-        self.archive
-            .take_if(|archive| Some(&*archive) == former.archive.as_ref());
-        self.directory
-            .take_if(|directory| Some(&*directory) == former.directory.as_ref());
+        self.archive.take_if(|archive| Some(&*archive) == former.archive.as_ref());
+        self.directory.take_if(|directory| Some(&*directory) == former.directory.as_ref());
         self
     }
 
     /// Whether one of these destinations is at a place where `former` has none.
     pub(crate) fn has_place_beyond(&self, former: &Self) -> bool {
-        let place = |destinations: &Self| {
-            destinations
-                .archive
-                .as_ref()
-                .map(|(location, _)| location.clone())
-        };
+        let place = |destinations: &Self| destinations.archive.as_ref().map(|(location, _)| location.clone());
         (self.archive.is_some() && place(self) != place(former))
             || (self.directory.is_some() && self.directory != former.directory)
     }
@@ -83,8 +72,5 @@ fn is_on(settings: &Variables, name: &str) -> bool {
 }
 
 fn value<'s>(settings: &'s Variables, name: &str) -> Option<&'s str> {
-    settings
-        .get(name)
-        .map(String::as_str)
-        .filter(|value| !value.is_empty())
+    settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
 }

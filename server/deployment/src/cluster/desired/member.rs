@@ -83,25 +83,16 @@ impl DesiredMember {
             .keys()
             .find(|file| file.contains(|character: char| character.is_control() || character == '\\'))
         {
-            bail!(
-                "the name of {} has a backslash or a control character",
-                show(file)
-            );
+            bail!("the name of {} has a backslash or a control character", show(file));
         }
         files.extend(
-            directory
-                .read_if_present(clients::FILE)?
-                .map(|record| (clients::FILE.to_owned(), record)),
+            directory.read_if_present(clients::FILE)?.map(|record| (clients::FILE.to_owned(), record)),
         );
         let settings_file = || show(MEMBER_SETTINGS);
         let text = directory.read_text(&format!("{}/{MEMBER_SETTINGS}", location.path))?;
         let variables = env_file::parse(&text).with_context(settings_file)?;
         let unit = Unit::read(directory, &location.path)?;
-        let sources = Sources {
-            variables: &variables,
-            files: &files,
-            unit: &unit,
-        };
+        let sources = Sources { variables: &variables, files: &files, unit: &unit };
         let settings = validate(&sources).with_context(settings_file)?;
         let mut member =
             Self::of(location.address.as_deref(), &settings, &sources).with_context(settings_file)?;
@@ -111,11 +102,7 @@ impl DesiredMember {
         // The files of a removed member reach no machine, so a fault in them must not stop its removal.
         if !location.is_removed {
             let delivered_file = |path: &Path| files.get_key_value(&delivered_path(path)?);
-            certificates::check(
-                &settings.security,
-                &delivered_file,
-                &directory.show(&location.path),
-            )?;
+            certificates::check(&settings.security, &delivered_file, &directory.show(&location.path))?;
             member.contradictions = contradictions::of_member(directory, &location.path)?;
         }
         match member.name == location.path || location.is_removed {
@@ -130,11 +117,7 @@ impl DesiredMember {
 
     /// Returns the member that this one's machine runs once it has `files`, under the machine's own `unit`.
     pub(crate) fn with_files(&self, files: &Files, unit: &Unit) -> anyhow::Result<Self> {
-        let sources = Sources {
-            variables: &settings::variables_in(files),
-            files,
-            unit,
-        };
+        let sources = Sources { variables: &settings::variables_in(files), files, unit };
         let (settings, _) = sources.load()?;
         let member = Self::of(Some(&self.address), &settings, &sources)?;
         match member.name == self.name {
@@ -151,10 +134,7 @@ impl DesiredMember {
     /// Returns the reason why a member on another host cannot dial this one, if its settings show one.
     pub(crate) fn loopback_peer_cause(&self) -> Option<String> {
         let is_local = |url: &String| Url::parse(url).is_ok_and(|url| is_loopback(&url));
-        let listens_locally = self
-            .peer_listeners
-            .iter()
-            .all(|address| address.ip().is_loopback());
+        let listens_locally = self.peer_listeners.iter().all(|address| address.ip().is_loopback());
         match self.peer_listeners.first() {
             _ if self.peer_urls.iter().all(is_local) => {
                 Some(format!("its peer URL is {}", self.peer_urls.join(",")))
@@ -181,27 +161,18 @@ impl DesiredMember {
 
     /// Returns the paths below `/etc/kelson` of its own certificates and keys.
     pub(crate) fn own_files(&self) -> impl Iterator<Item = String> {
-        let paths = self
-            .key_pairs
-            .iter()
-            .flat_map(|(certificate, key)| [certificate, key]);
+        let paths = self.key_pairs.iter().flat_map(|(certificate, key)| [certificate, key]);
         paths.filter_map(|path| delivered_path(Path::new(path)))
     }
 
     /// Returns the contents that its machine gets for the absolute `path`, if that is among its files.
     pub(crate) fn file_at(&self, path: &str) -> Option<&[u8]> {
-        self.files
-            .get(&delivered_path(Path::new(path))?)
-            .map(Vec::as_slice)
+        self.files.get(&delivered_path(Path::new(path))?).map(Vec::as_slice)
     }
 
     /// `address` is the one for ssh; by default the host of the peer URL.
     fn of(address: Option<&str>, config: &Config, sources: &Sources<'_>) -> anyhow::Result<Self> {
-        let peer_url = config
-            .cluster
-            .advertise_peer_urls
-            .first()
-            .context("it has no peer URL")?;
+        let peer_url = config.cluster.advertise_peer_urls.first().context("it has no peer URL")?;
         let address = checked_address(address.unwrap_or(peer_url.host()))?;
         let listen = &config.listen;
         let grpc_listener = best_listener(&listen.client).context("it has no client URL with a port")?;
@@ -217,14 +188,9 @@ impl DesiredMember {
             Some(IpAddr::V6(_)) if is_loopback(peer_url) => listener.with_host(Ipv6Addr::LOCALHOST.into()),
             _ => direct_url(listener).unwrap_or_else(|_| listener.clone()),
         };
-        let urls = ClientUrls {
-            http: direct_url(http_listener)?,
-            grpc: direct_url(grpc_listener)?,
-        };
-        let tunnel_targets = ClientUrls {
-            http: tunnel_target(http_listener),
-            grpc: tunnel_target(grpc_listener),
-        };
+        let urls = ClientUrls { http: direct_url(http_listener)?, grpc: direct_url(grpc_listener)? };
+        let tunnel_targets =
+            ClientUrls { http: tunnel_target(http_listener), grpc: tunnel_target(grpc_listener) };
         let advertised_urls = config.advertise_client_urls.iter().filter(|url| url.is_tls());
         let mut server_hosts = Vec::new();
         for url in advertised_urls.chain([&urls.http, &urls.grpc, peer_url]) {
@@ -235,42 +201,26 @@ impl DesiredMember {
         }
         let client_urls = [&listen.client[..], &listen.client_http, &listen.metrics].concat();
         let sockets = |urls: &[Url]| {
-            urls.iter()
-                .filter(|url| url.is_tcp())
-                .filter_map(|url| url.bind_address().ok())
-                .collect()
+            urls.iter().filter(|url| url.is_tcp()).filter_map(|url| url.bind_address().ok()).collect()
         };
         let flattened = sources.flattened();
-        let is_witness = flattened
-            .get("ETCD_WITNESS")
-            .is_some_and(|value| quantity::boolean(value) == Ok(true));
+        let is_witness =
+            flattened.get("ETCD_WITNESS").is_some_and(|value| quantity::boolean(value) == Ok(true));
         let key_path = match &config.storage.keys {
             KeySource::File(path) => Some(path.clone()),
             KeySource::None | KeySource::Command(_) => None,
         };
 
         // A member does not load the certificates of a side without TLS.
-        let sides = [
-            (&config.security.client, &client_urls),
-            (&config.security.peer, &listen.peer),
-        ];
-        let tls_sides = sides
-            .iter()
-            .filter(|(_, urls)| urls.iter().any(Url::is_tls))
-            .map(|(side, _)| *side);
+        let sides = [(&config.security.client, &client_urls), (&config.security.peer, &listen.peer)];
+        let tls_sides = sides.iter().filter(|(_, urls)| urls.iter().any(Url::is_tls)).map(|(side, _)| *side);
         let text = |path: &PathBuf| path.display().to_string();
-        let pairs = tls_sides
-            .clone()
-            .flat_map(|side| side.key_pair.iter().chain(&side.client_key_pair));
-        let key_pairs: Vec<_> = pairs
-            .map(|pair| (text(&pair.certificate), text(&pair.key)))
-            .collect();
+        let pairs = tls_sides.clone().flat_map(|side| side.key_pair.iter().chain(&side.client_key_pair));
+        let key_pairs: Vec<_> = pairs.map(|pair| (text(&pair.certificate), text(&pair.key))).collect();
         let bundles = tls_sides.flat_map(|side| side.trusted_ca_file.iter().chain(&side.revoked_file));
         let trust_files: Vec<_> = bundles.map(text).collect();
-        let mut needed_files: Vec<_> = key_pairs
-            .iter()
-            .flat_map(|(certificate, key)| [certificate.clone(), key.clone()])
-            .collect();
+        let mut needed_files: Vec<_> =
+            key_pairs.iter().flat_map(|(certificate, key)| [certificate.clone(), key.clone()]).collect();
         needed_files.extend(trust_files.iter().cloned());
         needed_files.extend(key_path.iter().map(text).chain(sources.config_path()));
         // The working directory of the service, to which other paths are relative, is not known.
@@ -288,12 +238,7 @@ impl DesiredMember {
             } else {
                 Role::Voter
             },
-            peer_urls: config
-                .cluster
-                .advertise_peer_urls
-                .iter()
-                .map(Url::to_string)
-                .collect(),
+            peer_urls: config.cluster.advertise_peer_urls.iter().map(Url::to_string).collect(),
             peer_listeners: sockets(&listen.peer),
             client_listeners: sockets(&client_urls),
             requires_certificate: urls.grpc.is_tls() && config.security.client.trusted_ca_file.is_some(),
@@ -301,17 +246,9 @@ impl DesiredMember {
             tunnel_targets,
             server_hosts,
             data_dir: absolute(&config.data_dir)?,
-            wal_dir: config
-                .wal_dir
-                .as_deref()
-                .map(absolute)
-                .transpose()?
-                .unwrap_or_default(),
+            wal_dir: config.wal_dir.as_deref().map(absolute).transpose()?.unwrap_or_default(),
             bootstraps: !config.cluster.joins_existing,
-            has_instance: config
-                .self_add
-                .as_ref()
-                .is_some_and(|self_add| !self_add.instance.is_empty()),
+            has_instance: config.self_add.as_ref().is_some_and(|self_add| !self_add.instance.is_empty()),
             variables: sources.variables.clone(),
             flattened,
             files: sources.files.clone(),
@@ -332,9 +269,7 @@ pub(crate) fn checked_address(address: &str) -> anyhow::Result<String> {
     // ssh could take a leading dash for an option, and could pass special characters to the shell of a
     // `ProxyCommand`.
     let is_safe_for_ssh = !address.starts_with('-')
-        && address
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte));
+        && address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte));
     match is_safe_for_ssh && !address.is_empty() {
         true => Ok(address),
         false => Err(anyhow!("{address:?} is not a valid SSH address")),
@@ -345,17 +280,14 @@ pub(crate) fn checked_address(address: &str) -> anyhow::Result<String> {
 fn validate(sources: &Sources<'_>) -> anyhow::Result<Config> {
     let (settings, notes) = sources.load()?;
     // A member only warns of a mistyped variable, so all members would restart without the intended change.
-    if let Some(Note::VariableUnknown { name }) = notes
-        .iter()
-        .find(|note| matches!(note, Note::VariableUnknown { .. }))
+    if let Some(Note::VariableUnknown { name }) =
+        notes.iter().find(|note| matches!(note, Note::VariableUnknown { .. }))
     {
         bail!(unknown_variable(name));
     }
     // With this setting, each member that restarts would split off as a cluster of its own.
     match settings.membership.force_new_cluster {
-        true => Err(anyhow!(
-            "remove ETCD_FORCE_NEW_CLUSTER; 'kelson cluster recover' sets it for one start"
-        )),
+        true => Err(anyhow!("remove ETCD_FORCE_NEW_CLUSTER; 'kelson cluster recover' sets it for one start")),
         false => Ok(settings),
     }
 }
@@ -364,10 +296,9 @@ fn unknown_variable(name: &str) -> String {
     let known: Vec<_> = flags::all().map(|flag| flag.name).collect();
     let flag = name.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
     match suggest::closest(&flag, &known) {
-        Some(flag) => format!(
-            "{name} is not a setting; did you mean ETCD_{}?",
-            flag.to_uppercase().replace('-', "_")
-        ),
+        Some(flag) => {
+            format!("{name} is not a setting; did you mean ETCD_{}?", flag.to_uppercase().replace('-', "_"))
+        }
         None => format!("{name} is not a setting; see 'kelson help flags'"),
     }
 }
@@ -393,9 +324,8 @@ fn wildcard_of(url: &Url) -> Option<IpAddr> {
 fn outer_host(peer_url: &Url, advertised_urls: &[Url], ssh_address: &str) -> String {
     let is_outer = |url: &&Url| url.is_tcp() && !is_loopback(url) && wildcard_of(url).is_none();
     let advertised_url = advertised_urls.iter().find(is_outer);
-    let url = Some(peer_url)
-        .filter(is_outer)
-        .or(advertised_url.filter(|_| ssh_address.parse::<IpAddr>().is_err()));
+    let url =
+        Some(peer_url).filter(is_outer).or(advertised_url.filter(|_| ssh_address.parse::<IpAddr>().is_err()));
     url.map_or(ssh_address, Url::host).to_owned()
 }
 
@@ -411,15 +341,9 @@ fn url_at(listener: &Url, host: &str) -> anyhow::Result<Url> {
 
 /// Returns the path of a directory, which must fit a line of a systemd unit without quoting.
 fn absolute(path: &Path) -> anyhow::Result<String> {
-    let is_plain = |text: &&str| {
-        text.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"/-_.+@".contains(&byte))
-    };
-    match path
-        .to_str()
-        .filter(is_plain)
-        .map(|text| text.trim_end_matches('/'))
-    {
+    let is_plain =
+        |text: &&str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.+@".contains(&byte));
+    match path.to_str().filter(is_plain).map(|text| text.trim_end_matches('/')) {
         Some(text) if text.starts_with('/') => Ok(text.to_owned()),
         _ => Err(anyhow!(
             "{} must be an absolute path of letters, digits and the characters / - _ . + @",

@@ -42,20 +42,12 @@ pub(super) struct MemberLocation {
 impl MemberLocation {
     /// Returns the location of the member `name`, which the directory has.
     pub(super) fn present(name: String, address: Option<String>) -> Self {
-        Self {
-            path: name,
-            address,
-            is_removed: false,
-        }
+        Self { path: name, address, is_removed: false }
     }
 
     /// Returns the location of a removed member, whose files were moved to `path`.
     pub(super) fn removed(path: String, address: Option<String>) -> Self {
-        Self {
-            path,
-            address,
-            is_removed: true,
-        }
+        Self { path, address, is_removed: true }
     }
 }
 
@@ -95,19 +87,12 @@ impl Layout {
         let ssh_user = ClusterEnv::read(directory)?.ssh_user;
         check_login(&ssh_user)
             .with_context(|| format!("invalid SSH_USER in {}", directory.show(cluster_env::FILE)))?;
-        let members = locations
-            .iter()
-            .map(|location| DesiredMember::read(directory, location));
+        let members = locations.iter().map(|location| DesiredMember::read(directory, location));
         let members = members.collect::<Result<Vec<_>, _>>()?;
         check_workstation_keys(directory, &locations, &members)?;
         let root = directory.show("");
         let quoted_path = shell_word(root.strip_suffix('/').unwrap_or(&root));
-        Ok(Self {
-            quoted_path,
-            ssh_user,
-            locations,
-            members,
-        })
+        Ok(Self { quoted_path, ssh_user, locations, members })
     }
 
     /// Whether a member's settings would let it bootstrap a new cluster.
@@ -123,9 +108,7 @@ impl Layout {
     /// Returns the members, without those that were removed.
     pub(super) fn present(&self) -> impl Iterator<Item = &DesiredMember> + Clone {
         let members = self.locations.iter().zip(&self.members);
-        members
-            .filter(|(location, _)| !location.is_removed)
-            .map(|(_, member)| member)
+        members.filter(|(location, _)| !location.is_removed).map(|(_, member)| member)
     }
 
     /// Plans to make each `ETCD_INITIAL_CLUSTER` list the present voters, so that no restore by hand brings
@@ -133,16 +116,13 @@ impl Layout {
     pub(super) fn plan_initial_cluster_update(&self, directory: &mut Directory) -> anyhow::Result<()> {
         let mut names_by_peer_url = BTreeMap::new();
         for member in self.present() {
-            if let Some(other) = member
-                .peer_urls
-                .iter()
-                .find_map(|url| names_by_peer_url.insert(url, &member.name))
+            if let Some(other) =
+                member.peer_urls.iter().find_map(|url| names_by_peer_url.insert(url, &member.name))
             {
                 bail!("{other} and {} have the same peer URL", member.name);
             }
-            let listed_members = self
-                .present()
-                .filter(|other| other.role != Role::Replica || other.name == member.name);
+            let listed_members =
+                self.present().filter(|other| other.role != Role::Replica || other.name == member.name);
             let list = initial_cluster(listed_members);
             let entry_set = |list: &str| list.split(',').map(str::to_owned).collect::<BTreeSet<_>>();
             let is_outdated = member
@@ -159,12 +139,8 @@ impl Layout {
 
 /// Returns the `--initial-cluster` of `members`.
 pub(super) fn initial_cluster<'a>(members: impl Iterator<Item = &'a DesiredMember>) -> String {
-    let entries = members.flat_map(|member| {
-        member
-            .peer_urls
-            .iter()
-            .map(|url| format!("{}={url}", member.name))
-    });
+    let entries =
+        members.flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
     entries.collect::<Vec<_>>().join(",")
 }
 
@@ -176,9 +152,8 @@ pub(super) fn known_peers(
     let mut subdirectories: Vec<_> = locations.iter().map(|location| location.path.clone()).collect();
     if !directory.is_missing(".removed") {
         let files = directory.tree(".removed")?;
-        let former_members = files
-            .iter()
-            .filter_map(|file| file.strip_suffix(&format!("/{MEMBER_SETTINGS}")));
+        let former_members =
+            files.iter().filter_map(|file| file.strip_suffix(&format!("/{MEMBER_SETTINGS}")));
         subdirectories.extend(former_members.map(|member| format!(".removed/{member}")));
     }
     let mut peer_urls = BTreeSet::new();
@@ -194,9 +169,7 @@ pub(super) fn known_peers(
 pub(super) fn warn_of_unreadable_keys(directory: &Directory) {
     for key in WORKSTATION_KEYS {
         if let Err(error) = directory.read_if_present(key) {
-            say(&format!(
-                "warning: the members' files are not checked for a copy of {key}: {error:#}\n"
-            ));
+            say(&format!("warning: the members' files are not checked for a copy of {key}: {error:#}\n"));
         }
     }
 }
@@ -214,10 +187,8 @@ fn check_workstation_keys(
         };
         let text = String::from_utf8_lossy(&contents);
         // Different keys can share their first line, which names the algorithm, so all lines must match.
-        let lines: Vec<_> = text
-            .lines()
-            .filter(|line| !line.starts_with(['-', '#']) && !line.is_empty())
-            .collect();
+        let lines: Vec<_> =
+            text.lines().filter(|line| !line.starts_with(['-', '#']) && !line.is_empty()).collect();
         let holds_key = |contents: &[u8]| {
             let contents = String::from_utf8_lossy(contents);
             !lines.is_empty() && lines.iter().all(|line| contents.contains(line))

@@ -71,11 +71,7 @@ impl MigrationRecord {
     /// Refuses another command while no member serves, because that could start Kelson on converted data, or
     /// replace data that is intact.
     pub(crate) fn check_finished(self, world: &World) -> anyhow::Result<()> {
-        let command = if self.goal == Server::Kelson {
-            "adopt"
-        } else {
-            "leave"
-        };
+        let command = if self.goal == Server::Kelson { "adopt" } else { "leave" };
         match world.serving_views().next() {
             Some(_) => Ok(()),
             None => Err(anyhow!(
@@ -110,10 +106,7 @@ impl Restore {
         for (name, url) in listed_peers(&variables) {
             peer_urls.entry(name).or_default().extend(Url::parse(url));
         }
-        let member_ids: Vec<_> = peer_urls
-            .values()
-            .map(|urls| ids::member_id(urls, &self.token))
-            .collect();
+        let member_ids: Vec<_> = peer_urls.values().map(|urls| ids::member_id(urls, &self.token)).collect();
         format!("{:x}", ids::cluster_id(&member_ids))
     }
 }
@@ -126,9 +119,7 @@ impl Record {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             contents => contents.and_then(|contents| Ok(serde_json::from_slice(&contents)?)),
         };
-        record
-            .map(Some)
-            .with_context(|| format!("cannot read {}", path.display()))
+        record.map(Some).with_context(|| format!("cannot read {}", path.display()))
     }
 
     /// Replaces the record in the directory `root` durably.
@@ -144,18 +135,13 @@ impl Record {
 
     /// Deletes the copy of a snapshot in the directory `root`, if there is one.
     pub(crate) fn delete_snapshot(root: &Path) -> anyhow::Result<()> {
-        [EXPORT_PART, SNAPSHOT_PART, SNAPSHOT_COPY]
-            .iter()
-            .try_for_each(|name| delete(&root.join(name)))
+        [EXPORT_PART, SNAPSHOT_PART, SNAPSHOT_COPY].iter().try_for_each(|name| delete(&root.join(name)))
     }
 
     /// Stores `snapshot` in the directory `root`, in place of a copy that [`Self::delete_snapshot`] has
     /// deleted.
     pub(crate) fn keep_snapshot(root: &Path, mut snapshot: File) -> io::Result<()> {
-        let mut part = tempfile::Builder::new()
-            .prefix(SNAPSHOT_PART)
-            .rand_bytes(0)
-            .tempfile_in(root)?;
+        let mut part = tempfile::Builder::new().prefix(SNAPSHOT_PART).rand_bytes(0).tempfile_in(root)?;
         io::copy(&mut snapshot, part.as_file_mut())?;
         part.as_file().sync_all()?;
         part.persist(root.join(SNAPSHOT_COPY))?;
@@ -170,9 +156,7 @@ impl Record {
         };
         let cluster_id = restore.cluster_id();
         // If the old cluster serves again, it may have passed the recorded revision.
-        let is_given_up = world
-            .serving_views()
-            .any(|view| view.identity.cluster_id != cluster_id);
+        let is_given_up = world.serving_views().any(|view| view.identity.cluster_id != cluster_id);
         // The snapshot is needed only until the data of all machines is replaced.
         let has_data = match self.has_switched {
             true => world
@@ -185,9 +169,7 @@ impl Record {
         // that path, probably because they cannot use it.
         let is_misplaced = |host: &HostState| {
             host.changes_data_directory
-                && host
-                    .identity()
-                    .is_some_and(|identity| identity.cluster_id == cluster_id)
+                && host.identity().is_some_and(|identity| identity.cluster_id == cluster_id)
         };
         let needs_other_path = world.serving_views().next().is_none() && world.hosts().any(is_misplaced);
         has_data && !is_given_up && !needs_other_path
@@ -201,16 +183,10 @@ impl Record {
     /// Notes the data that the machines of `world` have, unless an earlier run has done so.
     pub(crate) fn note_former_data(&mut self, world: &World) {
         if self.former_data.is_empty() {
-            let present_machines = world
-                .machines
-                .iter()
-                .filter(|machine| machine.intent != Intent::Leave);
+            let present_machines = world.machines.iter().filter(|machine| machine.intent != Intent::Leave);
             self.former_data = present_machines
                 .filter_map(|machine| {
-                    Some((
-                        machine.name.clone(),
-                        machine.host()?.identity().map(ids_of).unwrap_or_default(),
-                    ))
+                    Some((machine.name.clone(), machine.host()?.identity().map(ids_of).unwrap_or_default()))
                 })
                 .collect();
         }
@@ -222,11 +198,8 @@ impl Record {
         let own_cluster = self.restore.as_ref().map(Restore::cluster_id);
         let is_own = |identity: &Identity| Some(&identity.cluster_id) == own_cluster.as_ref();
         let has_new_data = |machine: &Machine| {
-            let ids = machine
-                .host()
-                .and_then(HostState::identity)
-                .filter(|identity| !is_own(identity))
-                .map(ids_of);
+            let ids =
+                machine.host().and_then(HostState::identity).filter(|identity| !is_own(identity)).map(ids_of);
             let both_ids = ids.zip(self.former_data.get(&machine.name));
             machine.intent != Intent::Leave && both_ids.is_some_and(|(ids, former_ids)| ids != *former_ids)
         };
@@ -249,9 +222,8 @@ impl Record {
             return Ok(());
         };
         let mut own_machines = world.machines.iter().filter(|machine| machine.name == *survivor);
-        let is_given_up = own_machines
-            .clone()
-            .any(|machine| matches!(machine.intent, Intent::Replace | Intent::Leave));
+        let is_given_up =
+            own_machines.clone().any(|machine| matches!(machine.intent, Intent::Replace | Intent::Leave));
         let directory = &world.directory;
         match world.serving_views().next() {
             Some(_) if is_given_up || own_machines.any(|machine| machine.serving_view().is_some()) => Ok(()),
@@ -299,38 +271,20 @@ mod tests {
             gitignore::hide_snapshots(root.path()).unwrap();
             assert_eq!(std::fs::read(&path).unwrap(), written);
 
-            for name in [
-                FILE,
-                SNAPSHOT_COPY,
-                SNAPSHOT_PART,
-                EXPORT_PART,
-                "before-kelson.db",
-                "notes",
-                "cluster.env",
-            ] {
+            for name in
+                [FILE, SNAPSHOT_COPY, SNAPSHOT_PART, EXPORT_PART, "before-kelson.db", "notes", "cluster.env"]
+            {
                 File::create(root.path().join(name)).unwrap();
             }
-            let git = |words: &[&str]| {
-                Command::new("git")
-                    .args(words)
-                    .current_dir(&root)
-                    .output()
-                    .unwrap()
-            };
+            let git = |words: &[&str]| Command::new("git").args(words).current_dir(&root).output().unwrap();
             git(&["init"]);
             let added = git(&["ls-files", "--others", "--exclude-per-directory=.gitignore"]).stdout;
             let notes = if own_rules.is_some() { "" } else { "notes\n" };
-            assert_eq!(
-                String::from_utf8_lossy(&added),
-                format!(".gitignore\ncluster.env\n{notes}")
-            );
+            assert_eq!(String::from_utf8_lossy(&added), format!(".gitignore\ncluster.env\n{notes}"));
 
             Record::delete(root.path()).unwrap();
             let left = git(&["ls-files", "--others"]).stdout;
-            assert_eq!(
-                String::from_utf8_lossy(&left),
-                ".gitignore\nbefore-kelson.db\ncluster.env\nnotes\n"
-            );
+            assert_eq!(String::from_utf8_lossy(&left), ".gitignore\nbefore-kelson.db\ncluster.env\nnotes\n");
         }
     }
 }

@@ -24,11 +24,8 @@ pub(super) fn restore(fleet: &mut Fleet) {
 
 /// Restores kube-apiserver on the nodes whose store is not halted.
 pub(crate) fn restore_leftovers(fleet: &mut Fleet) -> anyhow::Result<()> {
-    let leftovers = |fleet: &Fleet| {
-        fleet
-            .world()
-            .matching(|state| is_parked(state) && state.in_charge.is_some())
-    };
+    let leftovers =
+        |fleet: &Fleet| fleet.world().matching(|state| is_parked(state) && state.in_charge.is_some());
     if !leftovers(fleet).is_empty() {
         fleet.lock()?;
         let machines = leftovers(fleet);
@@ -42,13 +39,8 @@ fn restore_on(fleet: &mut Fleet, machines: &[usize]) {
         return;
     }
     // The manifests are restored even if the output is gone.
-    let _ = tell(&format!(
-        "==> Restore kube-apiserver on {}.",
-        fleet.world().names(machines)
-    ));
+    let _ = tell(&format!("==> Restore kube-apiserver on {}.", fleet.world().names(machines)));
     // After a failure, the manifest is still parked, and the site prints the advice when it is dropped.
-    fleet.on(machines, |site| {
-        site.agent()?.change::<()>(Request::RestoreApiServer)
-    });
+    fleet.on(machines, |site| site.agent()?.change::<()>(Request::RestoreApiServer));
     fleet.observe();
 }

@@ -31,25 +31,16 @@ pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     let mut texts = Vec::new();
     for Site { name, state, .. } in &fleet.sites {
         match state {
-            Ok(State {
-                status: Err(cause),
-                running: Some(_),
-                ..
-            }) => texts.push((
+            Ok(State { status: Err(cause), running: Some(_), .. }) => texts.push((
                 name.clone(),
                 format!(
                     "a read from etcd failed ({cause}). If etcd is healthy, set ETCDCTL_CACERT, \
                      ETCDCTL_CERT and ETCDCTL_KEY, or ETCDCTL_USER, to the credentials of its root user."
                 ),
             )),
-            Ok(State {
-                status: Ok(status), ..
-            }) => findings.warnings.extend(
-                status
-                    .alarms
-                    .iter()
-                    .map(|alarm| format!("{name} reports {}.", alarm.trim())),
-            ),
+            Ok(State { status: Ok(status), .. }) => findings
+                .warnings
+                .extend(status.alarms.iter().map(|alarm| format!("{name} reports {}.", alarm.trim()))),
             _ => {}
         }
     }
@@ -64,11 +55,7 @@ pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     {
         findings.problem("The hosts have the data of different clusters.");
     }
-    if fleet.has_static_pods()
-        && fleet
-            .states()
-            .any(|state| matches!(state.manager, Manager::Unit(_)))
-    {
+    if fleet.has_static_pods() && fleet.states().any(|state| matches!(state.manager, Manager::Unit(_))) {
         findings.problem(
             "Some members are static pods, and others run under systemd. Migrate such a cluster \
              by hand; see docs/migration/by-hand.md.",
@@ -90,31 +77,21 @@ pub(crate) fn of_leave(fleet: &mut Fleet, image: Option<String>) -> Report {
     let is_concerned =
         |state: &State| state.in_charge == Some(Server::Kelson) && (can_replace || state.data.is_some());
     let mut report = survey(fleet, Request::CheckLeave(image), is_concerned);
-    for (index, cause) in report
-        .surveys
-        .iter()
-        .filter_map(|(index, survey)| Some((index, survey.refusal.as_ref()?)))
+    for (index, cause) in
+        report.surveys.iter().filter_map(|(index, survey)| Some((index, survey.refusal.as_ref()?)))
     {
-        let text = format!(
-            "{}: its data cannot be converted ({cause}).",
-            fleet.sites[*index].name
-        );
+        let text = format!("{}: its data cannot be converted ({cause}).", fleet.sites[*index].name);
         // Kelson can take over again from an etcd that fails only if every member was converted.
         match can_replace {
-            true => report.findings.problem(format!(
-                "{text} First replace the member; see docs/recovery/replace-member.md."
-            )),
-            false => report
+            true => report
                 .findings
-                .warnings
-                .push(format!("{text} This member is not rolled back.")),
+                .problem(format!("{text} First replace the member; see docs/recovery/replace-member.md.")),
+            false => report.findings.warnings.push(format!("{text} This member is not rolled back.")),
         }
     }
     for Site { address, state, .. } in &fleet.strays {
         if state.as_ref().is_ok_and(|state| state.status.is_ok()) {
-            report
-                .findings
-                .problem(format!("{address} serves another cluster, or is named twice."));
+            report.findings.problem(format!("{address} serves another cluster, or is named twice."));
         }
     }
     report
@@ -127,21 +104,12 @@ fn survey(fleet: &mut Fleet, request: Request, is_concerned: impl Fn(&State) -> 
     let mut report = Report::default();
     let [mut problems, mut warnings, mut notes] = [const { Vec::new() }; 3];
     for site in &fleet.sites {
-        problems.extend(
-            site.state
-                .as_ref()
-                .err()
-                .map(|cause| (site.name.clone(), format!("{cause}."))),
-        );
+        problems.extend(site.state.as_ref().err().map(|cause| (site.name.clone(), format!("{cause}."))));
     }
     for (index, result) in machines.into_iter().zip(results) {
         let name = &fleet.sites[index].name;
-        let named = |texts: &[String]| {
-            texts
-                .iter()
-                .map(|text| (name.clone(), text.clone()))
-                .collect::<Vec<_>>()
-        };
+        let named =
+            |texts: &[String]| texts.iter().map(|text| (name.clone(), text.clone())).collect::<Vec<_>>();
         match result {
             Ok(survey) => {
                 problems.extend(named(&survey.findings.problems));
@@ -152,11 +120,8 @@ fn survey(fleet: &mut Fleet, request: Request, is_concerned: impl Fn(&State) -> 
             Err(cause) => problems.push((name.clone(), format!("{cause:#}."))),
         }
     }
-    [
-        report.findings.problems,
-        report.findings.warnings,
-        report.findings.notes,
-    ] = [problems, warnings, notes].map(grouped);
+    [report.findings.problems, report.findings.warnings, report.findings.notes] =
+        [problems, warnings, notes].map(grouped);
     report
 }
 
@@ -169,26 +134,16 @@ fn grouped(texts: Vec<(String, String)>) -> Vec<String> {
             None => groups.push((vec![name], text)),
         }
     }
-    groups
-        .into_iter()
-        .map(|(names, text)| format!("{}: {text}", names.join(", ")))
-        .collect()
+    groups.into_iter().map(|(names, text)| format!("{}: {text}", names.join(", "))).collect()
 }
 
 /// Returns a line about each machine.
 pub(crate) fn states(fleet: &Fleet) -> Vec<String> {
     let width = |field: fn(&Site) -> &String| {
-        fleet
-            .sites
-            .iter()
-            .map(|site| field(site).len())
-            .max()
-            .unwrap_or_default()
+        fleet.sites.iter().map(|site| field(site).len()).max().unwrap_or_default()
     };
     let (name_width, address_width) = (width(|site| &site.name), width(|site| &site.address));
-    let line = |Site {
-                    name, address, state, ..
-                }: &Site| {
+    let line = |Site { name, address, state, .. }: &Site| {
         let text = state.as_ref().map_or_else(|_| "unknown".to_owned(), describe);
         format!("{name:name_width$}  {address:address_width$}  {text}")
     };
@@ -206,17 +161,9 @@ fn describe(state: &State) -> String {
     };
     match &state.status {
         Ok(status) => {
-            let version = if server == Server::Etcd {
-                format!(" {}", status.version)
-            } else {
-                String::new()
-            };
+            let version = if server == Server::Etcd { format!(" {}", status.version) } else { String::new() };
             let role = if status.is_leader { ", leader" } else { "" };
-            format!(
-                "{}{version} in {place}, {}{role}",
-                server.name(),
-                units::bytes(status.database_bytes)
-            )
+            format!("{}{version} in {place}, {}{role}", server.name(), units::bytes(status.database_bytes))
         }
         Err(_) if state.mismatch.is_some() => {
             format!("{} in {place}, on OTHER DATA than the cluster's", server.name())

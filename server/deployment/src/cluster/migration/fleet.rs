@@ -70,10 +70,7 @@ impl Drop for Site {
     /// Every exit of a command passes through here, including each early failure.
     fn drop(&mut self) {
         if self.may_have_parked_api_server {
-            say(&format!(
-                "kelson cluster: {}\n",
-                printable(&api_server_advice(&self.name))
-            ));
+            say(&format!("kelson cluster: {}\n", printable(&api_server_advice(&self.name))));
         }
     }
 }
@@ -105,9 +102,7 @@ impl Site {
             return;
         };
         // A process that exits during the first look can spoil it.
-        let state = agent
-            .ask::<State>(Request::Observe)
-            .or_else(|_| agent.ask(Request::Observe));
+        let state = agent.ask::<State>(Request::Observe).or_else(|_| agent.ask(Request::Observe));
         self.state = state.map_err(|cause| format!("{cause:#}"));
         let state = match &self.state {
             Ok(state) => state,
@@ -116,17 +111,11 @@ impl Site {
         };
         if let Manager::Unit(name) = &state.manager {
             agent.options.unit = Some(name.clone());
-            agent
-                .options
-                .etcd_directories
-                .get_or_insert_with(|| state.etcd_directories.clone());
+            agent.options.etcd_directories.get_or_insert_with(|| state.etcd_directories.clone());
         }
         self.may_have_parked_api_server = state.api_server == ApiServer::Parked;
         // The manager restarts a server that exits, so a crash loop can look like a running member.
-        let process = state
-            .running
-            .clone()
-            .filter(|(server, _)| Some(*server) == state.in_charge);
+        let process = state.running.clone().filter(|(server, _)| Some(*server) == state.in_charge);
         let process = process.map(|(_, identity)| identity);
         self.has_exited |= state.has_exited || (self.process.is_some() && self.process != process);
         self.process = self.process.take().or(process);
@@ -201,20 +190,12 @@ pub(crate) struct Fleet {
 
 fn open(addresses: &[String], access: &Access) -> Vec<Site> {
     let no_tunnels = None;
-    let remotes = open_all(addresses, |address| {
-        Remote::open(&access.ssh_user, address, no_tunnels)
-    });
+    let remotes = open_all(addresses, |address| Remote::open(&access.ssh_user, address, no_tunnels));
     concurrently(addresses.iter().zip(remotes), |(address, remote)| {
         let agent = remote.and_then(|remote| Agent::install(remote, &access.binary, access.options.clone()));
         let mut site = Site::new(address.clone(), agent);
         site.observe();
-        if let (
-            Ok(agent),
-            Ok(State {
-                manager: Manager::StaticPod(_),
-                ..
-            }),
-        ) = (&mut site.agent, &site.state)
+        if let (Ok(agent), Ok(State { manager: Manager::StaticPod(_), .. })) = (&mut site.agent, &site.state)
         {
             // This cannot fail, because the machine has its copy of the binary.
             let _ = agent.remote.use_static_pod(&access.binary);
@@ -251,10 +232,8 @@ fn host_of(member: &Listed) -> Option<String> {
 fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
     let serves = |site: &Site| site.state.as_ref().is_ok_and(|state| state.status.is_ok());
     let is_adopted = sites.iter().any(Site::is_on_kelson);
-    let mut informed_sites: Vec<_> = sites
-        .iter_mut()
-        .filter(|site| !(is_adopted && site.has_unmigrated_etcd()))
-        .collect();
+    let mut informed_sites: Vec<_> =
+        sites.iter_mut().filter(|site| !(is_adopted && site.has_unmigrated_etcd())).collect();
     if informed_sites.iter().any(|site| serves(site)) {
         informed_sites.retain(|site| serves(site));
     }
@@ -266,10 +245,7 @@ fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
             .and_then(|_| site.agent()?.ask::<Roster>(Request::ListMembers));
         roster.map_err(|cause| format!("{}: {cause:#}", site.address))
     });
-    let rosters = answers
-        .iter()
-        .flatten()
-        .filter(|roster| !roster.members.is_empty());
+    let rosters = answers.iter().flatten().filter(|roster| !roster.members.is_empty());
     match rosters.max_by_key(|roster| roster.index) {
         Some(roster) if roster.members.len() > MACHINES_MAX => {
             bail!("the cluster has more than {MACHINES_MAX} members")
@@ -317,13 +293,9 @@ impl Fleet {
         let mut members = newest_roster(&mut strays)?.members;
         members.sort_by(|one, other| one.name.cmp(&other.name));
         if follows_members {
-            let absent_members = members
-                .iter()
-                .filter(|member| !strays.iter().any(|site| site.runs(member)));
-            let hosts: BTreeSet<_> = absent_members
-                .filter_map(host_of)
-                .filter(|host| !addresses.contains(host))
-                .collect();
+            let absent_members = members.iter().filter(|member| !strays.iter().any(|site| site.runs(member)));
+            let hosts: BTreeSet<_> =
+                absent_members.filter_map(host_of).filter(|host| !addresses.contains(host)).collect();
             strays.extend(open(&hosts.into_iter().collect::<Vec<_>>(), access));
         }
         let is_adopted = strays.iter().any(Site::is_on_kelson);
@@ -333,11 +305,10 @@ impl Fleet {
             let is_silent_host = |site: &Site| site.state.is_err() && site.address == host;
             let is_rebuilt =
                 |site: &Site| is_adopted && site.has_unmigrated_etcd() && site.has_url_of(member);
-            let position = strays.iter().position(|site| site.runs(member)).or_else(|| {
-                strays
-                    .iter()
-                    .position(|site| is_silent_host(site) || is_rebuilt(site))
-            });
+            let position = strays
+                .iter()
+                .position(|site| site.runs(member))
+                .or_else(|| strays.iter().position(|site| is_silent_host(site) || is_rebuilt(site)));
             let mut site = position.map_or_else(
                 || {
                     Site::new(
@@ -359,12 +330,7 @@ impl Fleet {
             sites.push(site);
         }
         exclude_rebuilt_machines(&mut sites);
-        let mut fleet = Self {
-            sites,
-            strays,
-            signs: BTreeSet::new(),
-            advanced_at: Instant::now(),
-        };
+        let mut fleet = Self { sites, strays, signs: BTreeSet::new(), advanced_at: Instant::now() };
         fleet.let_learners_log_in();
         Ok(fleet)
     }
@@ -404,10 +370,7 @@ impl Fleet {
             let Ok(state) = &site.state else { continue };
             // The work of a member that serves is its clients', and brings no other member further.
             let work = state.status.is_err().then_some(state.io_bytes / PROGRESS_BYTES);
-            if self
-                .signs
-                .insert((index, site.process.is_some(), state.data, work))
-            {
+            if self.signs.insert((index, site.process.is_some(), state.data, work)) {
                 self.advanced_at = Instant::now();
             }
         }
@@ -432,24 +395,17 @@ impl Fleet {
 
     /// Whether the kubelet runs the members.
     pub(crate) fn has_static_pods(&self) -> bool {
-        self.states()
-            .any(|state| matches!(state.manager, Manager::StaticPod(_)))
+        self.states().any(|state| matches!(state.manager, Manager::StaticPod(_)))
     }
 
     /// Returns the size of the largest database among the members that serve.
     pub(crate) fn database_bytes(&self) -> u64 {
-        let sizes = self
-            .states()
-            .filter_map(|state| Some(state.status.as_ref().ok()?.database_bytes));
+        let sizes = self.states().filter_map(|state| Some(state.status.as_ref().ok()?.database_bytes));
         sizes.max().unwrap_or_default()
     }
 
     pub(crate) fn world(&self) -> World {
-        let election_timeout = self
-            .states()
-            .map(|state| state.election_timeout)
-            .max()
-            .unwrap_or_default();
+        let election_timeout = self.states().map(|state| state.election_timeout).max().unwrap_or_default();
         let patience = PATIENCE + 3 * election_timeout;
         let machine = |site: &Site| Machine {
             name: site.name.clone(),
@@ -470,11 +426,7 @@ impl Fleet {
         machines: &[usize],
         work: impl Fn(&mut Site) -> anyhow::Result<T> + Sync,
     ) -> Vec<anyhow::Result<T>> {
-        let sites = self
-            .sites
-            .iter_mut()
-            .enumerate()
-            .filter(|(index, _)| machines.contains(index));
+        let sites = self.sites.iter_mut().enumerate().filter(|(index, _)| machines.contains(index));
         concurrently(sites, |(_, site)| work(site))
     }
 }
@@ -494,10 +446,7 @@ mod tests {
         let denied = || anyhow::Error::new(ssh::LoginFailed("Permission denied".to_owned()));
         let no_etcd = || anyhow!("it does not run etcd");
         assert!(refusal([denied(), denied()]).contains("--ssh-user"));
-        assert_eq!(
-            refusal([no_etcd()]),
-            "10.0.0.1: it does not run etcd. Nothing was changed"
-        );
+        assert_eq!(refusal([no_etcd()]), "10.0.0.1: it does not run etcd. Nothing was changed");
         assert!(!refusal([denied(), no_etcd()]).contains("--ssh-user"));
     }
 }

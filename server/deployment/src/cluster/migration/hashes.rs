@@ -12,26 +12,17 @@ use kelson_commands::migration::check_adoption::{Hash, hashes};
 /// Has each member hash its data, one at a time, because that delays the member's writes. Returns a hash
 /// that two scans have given, unless compactions have kept that from happening.
 pub(super) fn of_etcd(fleet: &mut Fleet) -> anyhow::Result<Option<Hash>> {
-    let ids: Vec<_> = fleet
-        .states()
-        .filter_map(|state| Some(state.data?.member_id))
-        .collect();
+    let ids: Vec<_> = fleet.states().filter_map(|state| Some(state.data?.member_id)).collect();
     let sites = RefCell::new(&mut fleet.sites);
     let answers = RefCell::new(Vec::new());
     let ask = |id: u64, revision: i64| {
         let mut sites = sites.borrow_mut();
         let site = sites.iter_mut().find(|site| {
-            site.state
-                .as_ref()
-                .is_ok_and(|state| state.data.is_some_and(|data| data.member_id == id))
+            site.state.as_ref().is_ok_and(|state| state.data.is_some_and(|data| data.member_id == id))
         })?;
-        let answer = site
-            .agent()
-            .and_then(|agent| agent.ask::<Hash>(Request::Hash(revision)));
+        let answer = site.agent().and_then(|agent| agent.ask::<Hash>(Request::Hash(revision)));
         let hash = answer.as_ref().ok().copied();
-        answers
-            .borrow_mut()
-            .push(answer.with_context(|| site.name.clone()));
+        answers.borrow_mut().push(answer.with_context(|| site.name.clone()));
         hash
     };
     if let [only] = ids[..] {

@@ -39,11 +39,7 @@ impl Outage {
             (true, 1) => ONE_NODE,
             (true, _) => SEVERAL_NODES,
         };
-        let delay = if has_remote_api_server {
-            MIRROR_POD_DELAY
-        } else {
-            Duration::ZERO
-        };
+        let delay = if has_remote_api_server { MIRROR_POD_DELAY } else { Duration::ZERO };
         Self {
             length: restart + delay + Duration::from_secs(fleet.database_bytes() / bytes_per_second),
             has_static_pods,

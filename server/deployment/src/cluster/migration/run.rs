@@ -82,10 +82,7 @@ fn with_reminders<T>(work: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         scope.spawn(move || {
             while end.recv_timeout(REMINDER_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                announce(&format!(
-                    "    Still working, for {} s so far.",
-                    began.elapsed().as_secs()
-                ));
+                announce(&format!("    Still working, for {} s so far.", began.elapsed().as_secs()));
             }
         });
         work()
@@ -118,17 +115,10 @@ impl Migration {
     /// Notes the run in the directory, if there is one, so that the other commands name it.
     pub(crate) fn write_record(&self) -> anyhow::Result<()> {
         let record = Record {
-            migration: Some(MigrationRecord {
-                goal: self.memory.goal,
-                etcd_hash: self.reference,
-            }),
+            migration: Some(MigrationRecord { goal: self.memory.goal, etcd_hash: self.reference }),
             ..Record::default()
         };
-        if self.root.is_dir() {
-            record.write(&self.root)
-        } else {
-            Ok(())
-        }
+        if self.root.is_dir() { record.write(&self.root) } else { Ok(()) }
     }
 
     /// Takes steps until the run ends. The caller has locked the machines.
@@ -147,10 +137,7 @@ impl Migration {
 
     fn advise_on_interruption(&self) {
         let world = self.fleet.world();
-        let mut lines = vec![format!(
-            "interrupted. THE CLUSTER MAY BE DOWN until you run: {}",
-            self.command
-        )];
+        let mut lines = vec![format!("interrupted. THE CLUSTER MAY BE DOWN until you run: {}", self.command)];
         let nodes = world.matching(|state| state.api_server.is_local());
         lines.extend((!nodes.is_empty()).then(|| api_server_advice(&world.names(&nodes))));
         interruption::advise(lines);
@@ -160,17 +147,12 @@ impl Migration {
     /// exceeded too, the next write raises it again.
     fn clear_space_alarms(&mut self) {
         let has_alarms = |state: &State| {
-            state.runs(Server::Kelson)
-                && state
-                    .status
-                    .as_ref()
-                    .is_ok_and(|status| !status.alarms.is_empty())
+            state.runs(Server::Kelson) && state.status.as_ref().is_ok_and(|status| !status.alarms.is_empty())
         };
         let machines = self.fleet.world().matching(has_alarms);
         let is_cleared = |machine: &usize| {
-            let results = self.fleet.on(&[*machine], |site| {
-                site.agent()?.change::<()>(Request::ClearSpaceAlarms)
-            });
+            let results =
+                self.fleet.on(&[*machine], |site| site.agent()?.change::<()>(Request::ClearSpaceAlarms));
             results.iter().all(Result::is_ok)
         };
         if !machines.is_empty() && !machines.iter().any(is_cleared) {
@@ -192,10 +174,7 @@ impl Migration {
                 Next::Turn(cause) => {
                     self.show_logs(&world);
                     self.memory.turn();
-                    announce(&format!(
-                        "==> Roll back to {}, because {cause}.",
-                        self.memory.goal.name()
-                    ));
+                    announce(&format!("==> Roll back to {}, because {cause}.", self.memory.goal.name()));
                     self.cause_of_turn = Some(cause);
                     // The next run needs no record to continue, and the cluster must not wait for a disk.
                     let _ = self.write_record();
@@ -228,9 +207,7 @@ impl Migration {
                 *since = Some((now, now));
             }
             Some((began, reminded_at)) if now >= *reminded_at + REMINDER_INTERVAL => {
-                let states = machines
-                    .iter()
-                    .filter_map(|index| world.machines[*index].state.as_ref().ok());
+                let states = machines.iter().filter_map(|index| world.machines[*index].state.as_ref().ok());
                 let mebibytes = states.map(|state| state.io_bytes >> 20).max().unwrap_or_default();
                 announce(&format!(
                     "Waiting for {names} to become healthy, for {} s so far. The busiest member has read and \
@@ -251,32 +228,23 @@ impl Migration {
         if machines.iter().any(|machine| world.machines[*machine].has_exited) {
             machines.retain(|machine| world.machines[*machine].has_exited);
         }
-        let lines = self.fleet.on(&machines, |site| {
-            site.agent()?.ask::<String>(Request::LastLogLine)
-        });
+        let lines = self.fleet.on(&machines, |site| site.agent()?.ask::<String>(Request::LastLogLine));
         for (machine, line) in machines.iter().zip(lines) {
             if let Some(line) = line.ok().filter(|line| !line.is_empty()) {
-                announce(&format!(
-                    "    The last log line of {} is: {line}",
-                    world.machines[*machine].name
-                ));
+                announce(&format!("    The last log line of {} is: {line}", world.machines[*machine].name));
             }
         }
     }
 
     fn take_step(&mut self, step: Step, machines: &[usize], world: &World) {
-        let starts_or_stops = matches!(
-            step,
-            Step::Switch | Step::Halt | Step::StartEtcd | Step::StopMismatched
-        );
+        let starts_or_stops =
+            matches!(step, Step::Switch | Step::Halt | Step::StartEtcd | Step::StopMismatched);
         if starts_or_stops {
             self.advise_on_interruption();
         }
         // Reading a log first finishes an interrupted halt.
         if starts_or_stops || step == Step::Examine {
-            machines
-                .iter()
-                .for_each(|machine| self.fleet.sites[*machine].expect_parking());
+            machines.iter().for_each(|machine| self.fleet.sites[*machine].expect_parking());
         }
         if let Some(text) = self.describe(step, &world.names(machines)) {
             announce(&format!("==> {text}"));
@@ -289,8 +257,7 @@ impl Migration {
                     world.machines[*machine].name
                 ));
             }
-            self.memory
-                .record(step, *machine, result.map_err(|cause| format!("{cause:#}")));
+            self.memory.record(step, *machine, result.map_err(|cause| format!("{cause:#}")));
             if starts_or_stops {
                 self.fleet.sites[*machine].forget_process();
             }
@@ -335,11 +302,7 @@ impl Migration {
     /// Carries out `step`, and returns its result on each of `machines`.
     fn act(&mut self, step: Step, machines: &[usize]) -> Vec<anyhow::Result<Outcome>> {
         let change = |request: Request| {
-            move |site: &mut Site| {
-                site.agent()?
-                    .change::<()>(request.clone())
-                    .map(|()| Outcome::Done)
-            }
+            move |site: &mut Site| site.agent()?.change::<()>(request.clone()).map(|()| Outcome::Done)
         };
         let of_cluster = match step {
             Step::Backup => self.back_up(),
@@ -359,23 +322,20 @@ impl Migration {
                 });
             }
             Step::Examine => {
-                return self.fleet.on(machines, |site| {
-                    site.agent()?.change(Request::Examine).map(Outcome::Log)
-                });
+                return self
+                    .fleet
+                    .on(machines, |site| site.agent()?.change(Request::Examine).map(Outcome::Log));
             }
             Step::ConvertFromExport => {
                 let export = self.export.as_ref().expect("an export precedes this step");
-                return self.fleet.on(machines, |site| {
-                    site.agent()?.convert_from(export).map(|()| Outcome::Done)
-                });
+                return self
+                    .fleet
+                    .on(machines, |site| site.agent()?.convert_from(export).map(|()| Outcome::Done));
             }
         };
         // The failure of a step for the whole cluster counts for one machine, so that it is reported once.
         let successes = machines[1..].iter().map(|_| Ok(Outcome::Done));
-        [of_cluster.map(|()| Outcome::Done)]
-            .into_iter()
-            .chain(successes)
-            .collect()
+        [of_cluster.map(|()| Outcome::Done)].into_iter().chain(successes).collect()
     }
 
     fn beginning(&mut self) -> anyhow::Result<&mut Beginning> {
@@ -392,51 +352,35 @@ impl Migration {
         self.write_record()?;
         let total_bytes = self.fleet.database_bytes();
         let is_leader = |site: &&mut Site| {
-            site.state
-                .as_ref()
-                .is_ok_and(|state| state.status.as_ref().is_ok_and(|status| status.is_leader))
+            site.state.as_ref().is_ok_and(|state| state.status.as_ref().is_ok_and(|status| status.is_leader))
         };
         // A follower takes the load, unless it is a learner, which etcd lets send no snapshot.
-        let source = self
-            .fleet
-            .sites
-            .iter_mut()
-            .filter(|site| site.is_voter)
-            .min_by_key(is_leader);
+        let source = self.fleet.sites.iter_mut().filter(|site| site.is_voter).min_by_key(is_leader);
         let mut file = SnapshotFile::create(&path)?;
         let mut output = Counted::new(&mut file, progress::bar("saving", total_bytes));
-        source
-            .expect("a cluster has a voter")
-            .agent()?
-            .download(Request::Snapshot, &mut output)?;
+        source.expect("a cluster has a voter").agent()?.download(Request::Snapshot, &mut output)?;
         drop(output);
         Ok(file.commit(&mut progress::bar("verifying", 2 * total_bytes))?)
     }
 
     fn prepare(&mut self, machines: &[usize]) -> Vec<anyhow::Result<Outcome>> {
-        let Beginning {
-            preparation, members, ..
-        } = self.beginning.as_ref().expect("the backup has needed it");
+        let Beginning { preparation, members, .. } =
+            self.beginning.as_ref().expect("the backup has needed it");
         let members: BTreeMap<_, _> = members
             .iter()
             .map(|(index, member)| (self.fleet.sites[*index].address.clone(), member))
             .collect();
         self.fleet.on(machines, |site| {
             let member = members.get(&site.address);
-            let has_unit = site
-                .state
-                .as_ref()
-                .is_ok_and(|state| matches!(state.manager, Manager::Unit(_)));
+            let has_unit = site.state.as_ref().is_ok_and(|state| matches!(state.manager, Manager::Unit(_)));
             let agent = site.agent()?;
             let data_dir: String = agent.change(Request::Prepare(preparation.clone()))?;
             if has_unit {
                 agent.remote.keep_removed_member_stopped(&data_dir)?;
             }
             if let Some(member) = member {
-                let delivery = Delivery {
-                    files: member.files.clone().into_iter().collect(),
-                    ..Delivery::default()
-                };
+                let delivery =
+                    Delivery { files: member.files.clone().into_iter().collect(), ..Delivery::default() };
                 agent.remote.deliver(member, &delivery)?;
             }
             Ok(Outcome::Done)
@@ -451,10 +395,7 @@ impl Migration {
         // A learner of etcd serves neither the watch nor the hashes that a shadow needs. No quorum waits for
         // it.
         for site in self.fleet.sites.iter_mut().filter(|site| site.is_voter) {
-            announce(&format!(
-                "==> Convert a copy of the data on {}, while etcd keeps serving.",
-                site.name
-            ));
+            announce(&format!("==> Convert a copy of the data on {}, while etcd keeps serving.", site.name));
             let shadow = site.agent()?.start_shadow();
             self.shadows
                 .push(shadow.map_err(|cause| anyhow!("'kelson shadow' failed on {}: {cause:#}", site.name))?);
@@ -466,16 +407,10 @@ impl Migration {
     fn check_again(&mut self) -> anyhow::Result<()> {
         let report = checks::before_migration(&mut self.fleet);
         if !report.findings.problems.is_empty() {
-            bail!(
-                "the checks no longer pass: {}",
-                report.findings.problems.join(" ").trim_end_matches('.')
-            );
+            bail!("the checks no longer pass: {}", report.findings.problems.join(" ").trim_end_matches('.'));
         }
-        let settings: BTreeMap<_, _> = report
-            .surveys
-            .into_iter()
-            .map(|(index, survey)| (index, survey.settings))
-            .collect();
+        let settings: BTreeMap<_, _> =
+            report.surveys.into_iter().map(|(index, survey)| (index, survey.settings)).collect();
         if settings != self.beginning()?.settings {
             bail!("etcd's settings changed after the plan was made. Run the command again");
         }
@@ -489,11 +424,7 @@ impl Migration {
     fn compare(&mut self, machines: &[usize]) -> Vec<anyhow::Result<Outcome>> {
         let reference = self.reference;
         let verdicts = self.fleet.on(machines, |site| {
-            let cluster_id = site
-                .state
-                .as_ref()
-                .ok()
-                .and_then(|state| Some(state.data?.cluster_id));
+            let cluster_id = site.state.as_ref().ok().and_then(|state| Some(state.data?.cluster_id));
             let Some((_, etcds)) = reference.filter(|(id, _)| Some(*id) == cluster_id) else {
                 return Ok(None);
             };
@@ -502,25 +433,15 @@ impl Migration {
             Ok((kelsons.compact_revision == etcds.compact_revision).then_some(kelsons == etcds))
         });
         self.has_equal_hash |= verdicts.iter().any(|verdict| matches!(verdict, Ok(Some(true))));
-        let outcome = |verdict| {
-            Ok(if matches!(verdict, Ok(Some(false))) {
-                Outcome::WrongHash
-            } else {
-                Outcome::Done
-            })
-        };
+        let outcome =
+            |verdict| Ok(if matches!(verdict, Ok(Some(false))) { Outcome::WrongHash } else { Outcome::Done });
         verdicts.into_iter().map(outcome).collect()
     }
 
     fn export(&mut self, machine: usize) -> anyhow::Result<()> {
-        let mut file = if self.root.is_dir() {
-            tempfile::tempfile_in(&self.root)
-        } else {
-            tempfile::tempfile()
-        }?;
-        self.fleet.sites[machine]
-            .agent()?
-            .download(Request::Export, &mut file)?;
+        let mut file =
+            if self.root.is_dir() { tempfile::tempfile_in(&self.root) } else { tempfile::tempfile() }?;
+        self.fleet.sites[machine].agent()?.download(Request::Export, &mut file)?;
         file.flush()?;
         self.export = Some(file);
         Ok(())

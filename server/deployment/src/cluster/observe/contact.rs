@@ -75,9 +75,7 @@ impl Site {
 
     /// Returns each URL that leads to the member, with the hosts for which its certificate may be valid.
     pub(crate) fn server_hosts(&self) -> impl Iterator<Item = (Url, Vec<String>)> {
-        let routes = [&self.wanted.urls, &self.member.urls]
-            .into_iter()
-            .chain(self.tunnels());
+        let routes = [&self.wanted.urls, &self.member.urls].into_iter().chain(self.tunnels());
         routes.flat_map(|urls| [&urls.http, &urls.grpc]).map(|url| {
             let mut hosts = self.member.server_hosts.clone();
             if !hosts.iter().any(|host| host == url.host()) {
@@ -101,11 +99,8 @@ impl Site {
                 None => Health::default(),
             };
             self.probes_without_ssh = self.health.view.is_some() || self.health.is_rejecting;
-            self.direct_report = if self.health.condition == Condition::Serving {
-                self.health.view.clone()
-            } else {
-                None
-            };
+            self.direct_report =
+                if self.health.condition == Condition::Serving { self.health.view.clone() } else { None };
         }
     }
 
@@ -131,10 +126,9 @@ impl Site {
             };
             let remote = self.remote.as_mut().map_err(|cause| cause.clone())?;
             self.failure = Some(match remote.last_log_line(&self.member) {
-                Some(line) => format!(
-                    "{symptom}, and its last log line is {}",
-                    health::quote_log_line(&line)
-                ),
+                Some(line) => {
+                    format!("{symptom}, and its last log line is {}", health::quote_log_line(&line))
+                }
                 None => symptom,
             });
         }
@@ -145,12 +139,7 @@ impl Site {
     /// Finds out whether the machine has `binary`. Digests are cached. Otherwise each observation would hash
     /// the file again.
     fn binary_state(&mut self, binary: &Binary) -> anyhow::Result<BinaryState> {
-        let Facts {
-            binary: path,
-            binary_stamp,
-            upload_stamp,
-            ..
-        } = &self.facts;
+        let Facts { binary: path, binary_stamp, upload_stamp, .. } = &self.facts;
         let keeps_own_binary = binary_stamp.is_some() && binary.recipients == Recipients::WithoutBinary;
         if !self.intent.is_managed() || keeps_own_binary {
             return Ok(BinaryState::Installed);
@@ -160,8 +149,7 @@ impl Site {
                 return Ok(false);
             };
             if !self.digests.contains_key(stamp) {
-                self.digests
-                    .insert(stamp.clone(), remote.digest(&self.member, path)?);
+                self.digests.insert(stamp.clone(), remote.digest(&self.member, path)?);
             }
             binary.digest().map(|digest| self.digests[stamp] == digest)
         };

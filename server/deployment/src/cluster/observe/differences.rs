@@ -72,21 +72,14 @@ impl Differences<'_> {
                 self.facts.has_unit && self.facts.lacks_drop_in,
                 "a drop-in that keeps a removed member stopped",
             ),
-            (
-                self.facts.lacks_needrestart_exemption,
-                "an exemption from needrestart",
-            ),
+            (self.facts.lacks_needrestart_exemption, "an exemption from needrestart"),
         ];
         let mut outdated: Vec<_> = prerequisites
             .iter()
             .filter(|(is_missing, _)| *is_missing)
             .map(|(_, what)| (*what).to_owned())
             .collect();
-        outdated.extend(
-            self.changed_files()
-                .into_iter()
-                .map(|(path, _)| self.describe_file(path)),
-        );
+        outdated.extend(self.changed_files().into_iter().map(|(path, _)| self.describe_file(path)));
         outdated
     }
 
@@ -128,10 +121,7 @@ impl Differences<'_> {
             reasons.push(ANOTHER_BINARY.to_owned());
         }
         reasons.extend(
-            self.changed_files()
-                .into_iter()
-                .map(|(path, _)| path)
-                .filter(|path| self.is_restarted_for(path)),
+            self.changed_files().into_iter().map(|(path, _)| path).filter(|path| self.is_restarted_for(path)),
         );
         reasons
     }
@@ -139,14 +129,9 @@ impl Differences<'_> {
     /// Whether a member runs, and a restart would change nothing about it.
     pub(super) fn runs_what_is_installed(&self) -> bool {
         let keys = self.wanted_keys().map(|_| &self.facts.keys[..]);
-        let settings = self
-            .facts
-            .settings
-            .as_ref()
-            .filter(|_| self.facts.environment.is_some());
+        let settings = self.facts.settings.as_ref().filter(|_| self.facts.environment.is_some());
         settings.is_some_and(|installed_settings| {
-            self.unapplied(installed_settings, keys, Scope::Everything)
-                .is_empty()
+            self.unapplied(installed_settings, keys, Scope::Everything).is_empty()
         })
     }
 
@@ -260,11 +245,8 @@ impl Differences<'_> {
             }
         }
         // `trust.log` is installed last, so that it never records a change which the machine does not have.
-        let mut log = if self.has_records_of_other_cluster() {
-            Log::default()
-        } else {
-            self.facts.trust_log.clone()
-        };
+        let mut log =
+            if self.has_records_of_other_cluster() { Log::default() } else { self.facts.trust_log.clone() };
         log.merge(&self.member.log());
         files.extend((log != self.facts.trust_log).then(|| (trust_log::FILE.to_owned(), log.text().into())));
         files
@@ -328,10 +310,7 @@ impl Differences<'_> {
     }
 
     fn wanted_keys(&self) -> Option<&[u8]> {
-        self.member
-            .key_file
-            .as_ref()
-            .map(|path| &self.member.files[path][..])
+        self.member.key_file.as_ref().map(|path| &self.member.files[path][..])
     }
 
     /// Whether this command restarts the member for a change of the file at `path`. Revocations from beyond

@@ -93,10 +93,9 @@ impl Health {
                 let (finding, _remedy) = wait.explain();
                 without_report(Condition::NotServing(finding.to_owned()), work)
             }
-            Answer::Rejected(cause) => Self {
-                is_rejecting: true,
-                ..without_report(Condition::Unknown(cause), Work::None)
-            },
+            Answer::Rejected(cause) => {
+                Self { is_rejecting: true, ..without_report(Condition::Unknown(cause), Work::None) }
+            }
             Answer::TooOld(cause) => Self {
                 version: Some(cause.version.clone()),
                 ..without_report(Condition::Unknown(cause.to_string()), Work::None)
@@ -107,10 +106,8 @@ impl Health {
 
     fn of_report(report: Box<Report>, failed_read: Option<String>) -> Self {
         let own_entry = report.members.iter().find(|member| member.id == report.member_id);
-        let has_missing_files = report
-            .problems
-            .iter()
-            .any(|problem| problem.kind() == Some(ProblemKind::MissingFile));
+        let has_missing_files =
+            report.problems.iter().any(|problem| problem.kind() == Some(ProblemKind::MissingFile));
         let is_joining = own_entry.is_some_and(|own_entry| own_entry.role == "joining");
         let condition = match failed_read {
             // In the first three cases, members may still complete a read, but a quorum that relied on them
@@ -126,16 +123,11 @@ impl Health {
             None => Condition::Serving,
         };
         let view = View {
-            identity: Identity {
-                cluster_id: report.cluster_id.clone(),
-                member_id: report.member_id.clone(),
-            },
+            identity: Identity { cluster_id: report.cluster_id.clone(), member_id: report.member_id.clone() },
             version: report.version.clone(),
             build: report.build.clone(),
             is_leader: report.leads(),
-            applied_index: own_entry
-                .and_then(|own_entry| own_entry.applied_index)
-                .unwrap_or(0),
+            applied_index: own_entry.and_then(|own_entry| own_entry.applied_index).unwrap_or(0),
             revision: report.revision,
             database_bytes: report.database.disk_bytes,
             is_converting: report.database.is_converting,
@@ -146,11 +138,7 @@ impl Health {
         Self {
             condition,
             view: Some(view),
-            key: report
-                .database
-                .encryption_key
-                .clone()
-                .map_or(RunningKey::Plaintext, RunningKey::Id),
+            key: report.database.encryption_key.clone().map_or(RunningKey::Plaintext, RunningKey::Id),
             work: if is_behind { Work::CatchingUp } else { Work::None },
             version: Some(report.version.clone()),
             report: Some(report),
@@ -187,17 +175,7 @@ fn entry(member: &report::Member) -> Entry {
 /// quotes.
 pub(super) fn quote_log_line(line: &str) -> String {
     let fields: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
-    let mut parts: Vec<_> = ["msg", "error"]
-        .iter()
-        .filter_map(|name| fields.get(name)?.as_str())
-        .collect();
+    let mut parts: Vec<_> = ["msg", "error"].iter().filter_map(|name| fields.get(name)?.as_str()).collect();
     parts.dedup_by(|error, message| message.ends_with(*error));
-    format!(
-        "\"{}\"",
-        if parts.is_empty() {
-            line.to_owned()
-        } else {
-            parts.join(": ")
-        }
-    )
+    format!("\"{}\"", if parts.is_empty() { line.to_owned() } else { parts.join(": ") })
 }

@@ -71,12 +71,8 @@ pub(super) fn premature_credentials(
     directory: &str,
 ) -> Option<String> {
     let start = credentials.valid_from?;
-    let reachable_sites = sites
-        .iter()
-        .filter(|site| site.remote.is_ok() && site.member.requires_certificate);
-    let facts = reachable_sites
-        .map(|site| &site.facts)
-        .max_by_key(|facts| facts.now())?;
+    let reachable_sites = sites.iter().filter(|site| site.remote.is_ok() && site.member.requires_certificate);
+    let facts = reachable_sites.map(|site| &site.facts).max_by_key(|facts| facts.now())?;
     (facts.now() < start)
         .then(|| validity::not_valid_yet("the client certificate in cluster.env", start, facts, directory))
 }
@@ -104,10 +100,7 @@ pub(super) fn machines<R: ReadsFacts>(
         role: site.member.role,
         intent: site.intent,
         has_moved: site.has_moved,
-        reach: match (
-            &site.remote,
-            ownership::foreign(&site.wanted, &site.facts, &own_clusters, directory),
-        ) {
+        reach: match (&site.remote, ownership::foreign(&site.wanted, &site.facts, &own_clusters, directory)) {
             (Err(cause), _) => Reach::Unreachable(cause.to_string()),
             (Ok(_), Some(cause)) => Reach::Foreign(cause),
             (Ok(_), None) => Reach::Reachable(Box::new(site.host(directory, known_peers, &revocations))),
@@ -132,15 +125,10 @@ pub(super) fn undone_change<R: ReadsFacts>(
     own_serial: Option<&str>,
     allows_revert: bool,
 ) -> (Option<String>, Vec<String>) {
-    let present_sites = sites
-        .iter()
-        .zip(machines)
-        .filter(|(site, _)| site.intent != Intent::Leave);
+    let present_sites = sites.iter().zip(machines).filter(|(site, _)| site.intent != Intent::Leave);
     let members: Vec<_> = present_sites.clone().map(|(site, _)| &site.wanted).collect();
     let serving_views: Vec<_> = machines.iter().filter_map(Machine::serving_view).collect();
-    let reachable_sites = present_sites
-        .filter(|(_, machine)| machine.host().is_some())
-        .map(|(site, _)| site);
+    let reachable_sites = present_sites.filter(|(_, machine)| machine.host().is_some()).map(|(site, _)| site);
     // Each machine's `trust.log` lists the changes that were deployed to it. Normally only the changes within
     // the command's scope matter. But a new member gets all files of the cluster directory, and has no
     // `trust.log` yet to compare with. So if the run installs a member, the other machines are compared with
@@ -161,11 +149,7 @@ pub(super) fn undone_change<R: ReadsFacts>(
             own_serial,
             allows_revert,
         };
-        let own_scope = if site.intent.is_managed() {
-            site.final_scope()
-        } else {
-            Scope::Nothing
-        };
+        let own_scope = if site.intent.is_managed() { site.final_scope() } else { Scope::Nothing };
         if own_scope == Scope::Everything
             && site.facts.data != Data::None
             && comparison.replaces_unread_files()
@@ -175,11 +159,7 @@ pub(super) fn undone_change<R: ReadsFacts>(
                 site.wanted.name
             ));
         }
-        let scope = if installs_member {
-            Scope::Everything
-        } else {
-            own_scope
-        };
+        let scope = if installs_member { Scope::Everything } else { own_scope };
         change = change.or_else(|| comparison.undone_change(scope));
         reverting_flags.extend(comparison.reverting_flags(scope));
     }

@@ -133,10 +133,7 @@ pub(super) fn unknown_peers(
         suffrage: Suffrage::Voter,
         is_connected: false,
     };
-    peers
-        .filter(|(_, url)| !known_urls.contains(*url))
-        .map(entry)
-        .collect()
+    peers.filter(|(_, url)| !known_urls.contains(*url)).map(entry).collect()
 }
 
 /// Whether the machine's files are from this cluster.
@@ -146,10 +143,7 @@ pub(super) fn unknown_peers(
 /// not enough, because every machine would look foreign while the CAs are rotated.
 pub(super) fn has_own_settings(member: &DesiredMember, facts: &Facts) -> bool {
     let has_same = |file: &str| {
-        member
-            .files
-            .get(file)
-            .is_some_and(|contents| facts.digests.get(file) == Some(&sha256_hex(contents)))
+        member.files.get(file).is_some_and(|contents| facts.digests.get(file) == Some(&sha256_hex(contents)))
     };
     if member.files.contains_key(CLUSTER_ID_FILE) {
         return has_same(CLUSTER_ID_FILE);

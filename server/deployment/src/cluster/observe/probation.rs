@@ -65,10 +65,7 @@ impl Probation {
             return;
         }
         let changed = destinations.changed_from(&self.former);
-        let archive = report
-            .archive
-            .as_ref()
-            .filter(|_| self.had_archive || changed.archive.is_some());
+        let archive = report.archive.as_ref().filter(|_| self.had_archive || changed.archive.is_some());
         let error = archive.and_then(|archive| archive.error.as_ref());
         self.since.take_if(|(_, had_error)| *had_error != error.is_some());
         let lasted = now - self.since.get_or_insert((now, error.is_some())).0;
@@ -99,11 +96,7 @@ mod tests {
 
     fn destinations(key: &str) -> Destinations {
         let settings = [("ETCD_ARCHIVE_URL", "s3://bucket/a"), ("AWS_ACCESS_KEY_ID", key)];
-        Destinations::of(
-            &settings
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into(),
-        )
+        Destinations::of(&settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
     }
 
     /// Each letter is a report: the archive works, fails, or is not known to do either.
@@ -113,19 +106,13 @@ mod tests {
             error: (letter == 'f').then(|| "denied".to_owned()),
             ..Archive::default()
         };
-        Report {
-            archive: Some(archive),
-            ..Report::default()
-        }
+        Report { archive: Some(archive), ..Report::default() }
     }
 
     #[test]
     fn a_witness_need_not_reach_the_archive() {
         for (is_witness, expected) in [("true", Backups::Unquestioned), ("false", Backups::Unproven)] {
-            let settings = [
-                ("ETCD_ARCHIVE_URL", "s3://bucket/a"),
-                ("ETCD_WITNESS", is_witness),
-            ];
+            let settings = [("ETCD_ARCHIVE_URL", "s3://bucket/a"), ("ETCD_WITNESS", is_witness)];
             let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
             let mut probation = Probation::default();
             probation.begin(Destinations::required_by(&settings.into()));

@@ -47,11 +47,7 @@ pub(super) struct Progress {
 impl Progress {
     /// Returns the progress of a member that the run has started at `now`.
     pub(super) fn after_start(now: Duration) -> Self {
-        Self {
-            started_at: Some(now),
-            advanced_at: now,
-            ..Self::default()
-        }
+        Self { started_at: Some(now), advanced_at: now, ..Self::default() }
     }
 
     pub(super) fn observe(&mut self, now: Duration, facts: &Facts, health: &Health) {
@@ -61,10 +57,7 @@ impl Progress {
             self.has_exited |= has_process_changed || (!facts.is_running && now >= started_at + SPAWN_TIME);
             self.process = self.process.take().or(facts.process.clone());
         }
-        let position = (
-            facts.usage.clone(),
-            health.view.as_ref().map_or(0, |view| view.applied_index),
-        );
+        let position = (facts.usage.clone(), health.view.as_ref().map_or(0, |view| view.applied_index));
         let has_advanced = match health.work {
             Work::Opening => true,
             Work::CatchingUp => position != self.position,

@@ -117,10 +117,7 @@ pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts) -> BTreeSet<Stri
             continue;
         };
         let is_replaced = match revocation::issue_time(own) {
-            Some(issued_at) => facts
-                .lists_issued_at
-                .get(path)
-                .is_none_or(|time| *time < issued_at),
+            Some(issued_at) => facts.lists_issued_at.get(path).is_none_or(|time| *time < issued_at),
             // A new certificate in the cluster directory may need the directory's bundles.
             None if Certificate::first_in(own).is_some() => {
                 has_new_certificate || is_newer_bundle(own, installed)
@@ -138,10 +135,7 @@ pub(super) fn kept_files(wanted: &DesiredMember, facts: &Facts) -> BTreeSet<Stri
 /// that starts later, and then removes the CA that starts earlier.
 fn is_newer_bundle(bundle: &[u8], installed: &[u8]) -> bool {
     let stage = |contents: &[u8]| {
-        let starts: Vec<_> = Certificate::all_in(contents)
-            .iter()
-            .map(Certificate::start)
-            .collect();
+        let starts: Vec<_> = Certificate::all_in(contents).iter().map(Certificate::start).collect();
         (starts.iter().max().copied(), starts.iter().min().copied())
     };
     installed.len() < CERTIFICATE_BYTES_MAX && stage(bundle) > stage(installed)

@@ -22,20 +22,16 @@ impl Revocations {
         all.merge(&self.on_machines);
         // A member that was started without the setting reads no list until its next start.
         let (variable, _) = revocation::SETTING;
-        let is_unset_in_process = facts
-            .environment
-            .as_ref()
-            .is_some_and(|variables| !variables.contains_key(variable));
+        let is_unset_in_process =
+            facts.environment.as_ref().is_some_and(|variables| !variables.contains_key(variable));
         if is_unset_in_process && wanted.variables.contains_key(variable) {
             return all.client_not_revoked_in(&Log::default());
         }
         // A member that was added on another git branch can have a complete list, but not all lines.
-        let has_complete_list = wanted
-            .contradictions
-            .iter()
-            .all(|contradiction| contradiction.file != revocation::FILE)
-            && (wanted.files.get(revocation::FILE))
-                .is_some_and(|list| facts.digests.get(revocation::FILE) == Some(&sha256_hex(list)));
+        let has_complete_list =
+            wanted.contradictions.iter().all(|contradiction| contradiction.file != revocation::FILE)
+                && (wanted.files.get(revocation::FILE))
+                    .is_some_and(|list| facts.digests.get(revocation::FILE) == Some(&sha256_hex(list)));
         let mut in_effect = facts.trust_log.clone();
         if has_complete_list {
             in_effect.merge(&self.in_directory);

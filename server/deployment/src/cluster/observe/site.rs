@@ -188,11 +188,7 @@ impl<R: ReadsFacts> Site<R> {
     #[cfg(test)]
     pub(crate) fn refresh_model(&mut self) {
         let is_running = self.read_facts("DIR").is_ok() && self.facts.is_running;
-        self.health.condition = if is_running {
-            Condition::Serving
-        } else {
-            Condition::Stopped
-        };
+        self.health.condition = if is_running { Condition::Serving } else { Condition::Stopped };
     }
 
     /// Whether the run is expected to re-create the member, on a machine that has its settings.
@@ -222,11 +218,7 @@ impl<R: ReadsFacts> Site<R> {
 
     /// Returns the scope that the machine will have by the end of the run.
     pub(crate) fn final_scope(&self) -> Scope {
-        if self.is_recreated() {
-            Scope::Everything
-        } else {
-            self.scope
-        }
+        if self.is_recreated() { Scope::Everything } else { self.scope }
     }
 
     /// Whether the member is running, but TLS has failed or the member has denied the request for its report.
@@ -276,8 +268,7 @@ impl<R: ReadsFacts> Site<R> {
         // A rescue must not depend on a bucket, so a member that joins or is re-created is not examined.
         let is_changed = self.facts.has_former || (!self.was_installed && self.wanted.bootstraps);
         if self.intent == Intent::Keep && is_changed {
-            self.probation
-                .begin(Destinations::required_by(&self.member.flattened));
+            self.probation.begin(Destinations::required_by(&self.member.flattened));
         }
     }
 
@@ -316,8 +307,7 @@ impl<R: ReadsFacts> Site<R> {
         if is_first_observation {
             self.probation = Probation::new(Destinations::of(installed), report);
         } else if let (Condition::Serving, Some(report)) = (&self.health.condition, report) {
-            self.probation
-                .observe(now, Destinations::required_by(installed), report);
+            self.probation.observe(now, Destinations::required_by(installed), report);
         }
         // A new cluster has no former settings to return to, so its run goes on, and ends with this finding.
         if let (Backups::Broken(cause), true) = (self.probation.state(), self.was_installed) {
@@ -378,9 +368,8 @@ impl<R: ReadsFacts> Site<R> {
         self.was_installed = ownership::is_installed(&self.wanted, &self.facts);
         let is_named = matches!(self.intent, Intent::Join | Intent::Replace);
         let installed_urls = environment::urls(&self.facts.flattened, PEER_URLS);
-        let has_wanted_url = installed_urls
-            .iter()
-            .any(|url| self.wanted.peer_urls.contains(&url.to_string()));
+        let has_wanted_url =
+            installed_urls.iter().any(|url| self.wanted.peer_urls.contains(&url.to_string()));
         // `add` also adds back a member whose removal was interrupted, and starts it on its existing data.
         let is_added_back =
             self.intent == Intent::Join && !self.facts.is_running && self.facts.data != Data::None;
@@ -453,13 +442,9 @@ impl<R: ReadsFacts> Site<R> {
             matches!(self.recreation, Recreation::Possible | Recreation::Certain).then(recreated_member);
         let target = match self.was_installed {
             true if self.recreation == Recreation::Begun => recreated_member(),
-            true => target::of(
-                &self.wanted,
-                &self.facts,
-                self.scope,
-                &self.named_variables,
-                &self.held.files,
-            ),
+            true => {
+                target::of(&self.wanted, &self.facts, self.scope, &self.named_variables, &self.held.files)
+            }
             false => Ok(self.wanted.clone()),
         };
         self.invalid_settings = target.as_ref().err().map(|error| format!("{error:#}"));
@@ -488,11 +473,7 @@ impl<R: ReadsFacts> Site<R> {
     }
 
     fn differences_from_directory(&self) -> Differences<'_> {
-        Differences {
-            member: &self.wanted,
-            scope: Scope::Everything,
-            ..self.differences()
-        }
+        Differences { member: &self.wanted, scope: Scope::Everything, ..self.differences() }
     }
 
     /// Calls `read` with the differences that the machine will have once its old member is stopped and
@@ -502,16 +483,9 @@ impl<R: ReadsFacts> Site<R> {
             Ok(member) => member,
             Err(error) => return Some(Err(format!("{error:#}"))),
         };
-        let facts = &Facts {
-            is_running: false,
-            ..self.successor_facts.as_ref().unwrap_or(&self.facts).clone()
-        };
-        Some(Ok(read(&Differences {
-            member,
-            facts,
-            scope: Scope::Everything,
-            ..self.differences()
-        })))
+        let facts =
+            &Facts { is_running: false, ..self.successor_facts.as_ref().unwrap_or(&self.facts).clone() };
+        Some(Ok(read(&Differences { member, facts, scope: Scope::Everything, ..self.differences() })))
     }
 
     /// Returns what `list` finds only once the member is re-created.
@@ -526,26 +500,14 @@ impl<R: ReadsFacts> Site<R> {
     fn obstacle(&self, directory: &str) -> Option<String> {
         // Invalid settings block the run here only if the command deploys the settings. For any other command
         // they matter only if it starts the member, which `own_start_obstacle` checks.
-        let invalid_delivery = self
-            .invalid_settings
-            .clone()
-            .filter(|_| self.scope == Scope::Everything);
+        let invalid_delivery = self.invalid_settings.clone().filter(|_| self.scope == Scope::Everything);
         let of_successor = self.with_successor(|differences| differences.obstacle(directory));
-        let own = || {
-            self.differences()
-                .obstacle(directory)
-                .filter(|_| self.may_start_with_own_settings())
-        };
+        let own = || self.differences().obstacle(directory).filter(|_| self.may_start_with_own_settings());
         let gets_certificate = self.final_scope().has_file(&self.wanted, "peer.crt");
         invalid_delivery
             .or_else(|| self.held.revocation.clone().filter(|_| gets_certificate))
             .or_else(|| self.contradiction(directory))
-            .or_else(|| {
-                self.held
-                    .refusal
-                    .clone()
-                    .filter(|_| self.final_scope() == Scope::Everything)
-            })
+            .or_else(|| self.held.refusal.clone().filter(|_| self.final_scope() == Scope::Everything))
             .or_else(|| of_successor?.unwrap_or_else(Some))
             .or_else(own)
     }
@@ -570,10 +532,7 @@ impl<R: ReadsFacts> Site<R> {
     }
 
     fn own_start_obstacle(&self, directory: &str) -> Option<String> {
-        let invalid_installation = self
-            .invalid_settings
-            .clone()
-            .filter(|_| self.scope != Scope::Everything);
+        let invalid_installation = self.invalid_settings.clone().filter(|_| self.scope != Scope::Everything);
         invalid_installation.or_else(|| start::obstacle(&self.member, &self.facts, directory))
     }
 
@@ -592,10 +551,8 @@ impl<R: ReadsFacts> Site<R> {
     ) -> HostState {
         let facts = &self.facts;
         let (differences, backups) = (self.differences(), self.probation.state());
-        let own_start_obstacle = || {
-            self.own_start_obstacle(directory)
-                .filter(|_| self.may_start_with_own_settings())
-        };
+        let own_start_obstacle =
+            || self.own_start_obstacle(directory).filter(|_| self.may_start_with_own_settings());
         HostState {
             data: facts.data.clone(),
             condition: self.health.condition.clone(),
@@ -609,9 +566,7 @@ impl<R: ReadsFacts> Site<R> {
             has_bootstrap_record: ownership::has_bootstrap_record(&self.wanted, facts),
             unknown_peers: ownership::unknown_peers(&self.wanted, facts, known_peers),
             obstacle: self.obstacle(directory),
-            start_obstacle: self
-                .successor_start_obstacle(directory)
-                .or_else(own_start_obstacle),
+            start_obstacle: self.successor_start_obstacle(directory).or_else(own_start_obstacle),
             needs_upload: self.binary == BinaryState::Absent,
             outdated: differences.outdated(),
             outdated_after_recreation: self.added_by_recreation(|differences| differences.outdated()),

@@ -9,17 +9,7 @@ use crate::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 /// cluster directory, quoted for a shell.
 pub(super) fn obstacle(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     ignored_settings(facts)
-        .or_else(|| {
-            Some(
-                facts
-                    .pod
-                    .as_ref()?
-                    .obstacle
-                    .as_ref()?
-                    .trim_end_matches('.')
-                    .to_owned(),
-            )
-        })
+        .or_else(|| Some(facts.pod.as_ref()?.obstacle.as_ref()?.trim_end_matches('.').to_owned()))
         .or_else(|| missing_files(member, facts, directory))
         .or_else(|| validity::obstacle_to_start(member, facts, directory))
         .or_else(|| taken_port(member, facts))
@@ -36,12 +26,7 @@ fn ignored_settings(facts: &Facts) -> Option<String> {
 
 fn missing_files(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
     let is_missing = |path: &&str| member.file_at(path).is_none() && !facts.needed_files.contains_key(*path);
-    let paths: Vec<_> = member
-        .needed_files
-        .iter()
-        .map(String::as_str)
-        .filter(is_missing)
-        .collect();
+    let paths: Vec<_> = member.needed_files.iter().map(String::as_str).filter(is_missing).collect();
     if paths.is_empty() {
         return None;
     }
@@ -52,11 +37,7 @@ fn missing_files(member: &DesiredMember, facts: &Facts, directory: &str) -> Opti
          service's user must be able to read it",
         paths.join(", ")
     );
-    if member
-        .key_pairs
-        .iter()
-        .any(|(certificate, _)| paths.contains(&certificate.as_str()))
-    {
+    if member.key_pairs.iter().any(|(certificate, _)| paths.contains(&certificate.as_str())) {
         text += &format!(
             ". Its certificates must be valid for the host of {}; see docs/security.md#certificates-from-your-own-ca. If the keys of \
              Kelson's own CAs are lost, run 'kelson cluster remove {directory} {name}', and add it again only once both runs of 'kelson \

@@ -46,10 +46,7 @@ pub(super) fn of(
             || (path == peer_list::FILE && peer_list::is_in_use(&facts.flattened, &facts.peer_list))
             || (has_revocations && path == revocation::FILE)
     });
-    files.insert(
-        MEMBER_SETTINGS.to_owned(),
-        settings(wanted, facts, scope, named_variables)?,
-    );
+    files.insert(MEMBER_SETTINGS.to_owned(), settings(wanted, facts, scope, named_variables)?);
     files.insert(
         trust_log::FILE.to_owned(),
         wanted
@@ -76,12 +73,7 @@ pub(super) fn of(
     let missed = wanted.log().missed(&facts.trust_log);
     let lost_files: Files = needed_paths
         .filter(|file| !missed.changes().any(|change| change == Change::Replaced { file }))
-        .filter(|file| {
-            !wanted
-                .contradictions
-                .iter()
-                .any(|contradiction| contradiction.file == file)
-        })
+        .filter(|file| !wanted.contradictions.iter().any(|contradiction| contradiction.file == file))
         .filter(|path| {
             !facts.digests.contains_key(path) && !files.contains_key(path) && !held_files.contains(path)
         })
@@ -112,29 +104,19 @@ fn gets_revocations(wanted: &DesiredMember, facts: &Facts) -> bool {
 /// Returns a client whose revocation the machine should get, although it has a certificate that the cluster
 /// directory does not know.
 pub(super) fn incompletely_revoked_client(wanted: &DesiredMember, facts: &Facts) -> Option<String> {
-    let known = wanted
-        .files
-        .get(clients::FILE)
-        .and_then(|record| Issued::parse(record));
+    let known = wanted.files.get(clients::FILE).and_then(|record| Issued::parse(record));
     let unknown = Issued::parse(&facts.issued)?.without(&known.unwrap_or_default());
     let undelivered = wanted.log().without(&facts.trust_log);
     let mut clients = unknown.common_names().map(bounded);
-    clients.find(|client| {
-        undelivered
-            .changes()
-            .any(|change| change == Change::Revocation { client })
-    })
+    clients.find(|client| undelivered.changes().any(|change| change == Change::Revocation { client }))
 }
 
 /// Whether the machine's unit passes the flag of the variable `name`. A member refuses a setting that is
 /// both.
 pub(super) fn is_flag_of_unit(facts: &Facts, name: &str) -> bool {
     let flag = name.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
-    let mut given_flags = facts
-        .unit
-        .arguments
-        .iter()
-        .filter_map(|word| word.split('=').next()?.strip_prefix('-'));
+    let mut given_flags =
+        facts.unit.arguments.iter().filter_map(|word| word.split('=').next()?.strip_prefix('-'));
     !facts.unit.is_static_pod() && given_flags.any(|given| given.strip_prefix('-').unwrap_or(given) == flag)
 }
 
@@ -159,9 +141,5 @@ fn settings(
             text = with_setting(&text, name, wanted.variables.get(name).map_or("", String::as_str))?;
         }
     }
-    Ok(if text == installed_text {
-        facts.settings_file.clone()
-    } else {
-        text.into()
-    })
+    Ok(if text == installed_text { facts.settings_file.clone() } else { text.into() })
 }

@@ -78,10 +78,7 @@ impl Comparison<'_> {
             Change::Revocation { .. } | Change::Derived => false,
             Change::Set { .. } | Change::Replaced { .. } if self.allows_revert => false,
             Change::Set { variable } => {
-                self.facts
-                    .settings
-                    .as_ref()
-                    .and_then(|installed| installed.get(variable))
+                self.facts.settings.as_ref().and_then(|installed| installed.get(variable))
                     != wanted.variables.get(variable)
             }
             Change::Replaced { file } => wanted
@@ -132,10 +129,7 @@ impl Comparison<'_> {
 /// secret.
 pub(crate) fn reverting_flag(wanted: &DesiredMember, variable: &str) -> String {
     let value = wanted.variables.get(variable);
-    let value = value.map_or(
-        "",
-        |value| if may_show(variable, value) { value } else { "VALUE" },
-    );
+    let value = value.map_or("", |value| if may_show(variable, value) { value } else { "VALUE" });
     format!("--set {}", shell_word(&format!("{variable}={value}")))
 }
 
@@ -149,10 +143,7 @@ fn describe(change: Change<'_>) -> String {
         Change::Replaced { file } => format!("another {file}"),
         Change::Renewed { file, .. } => format!("the renewal of {file}"),
         Change::Named { name } => format!("the server name {name}"),
-        Change::Member {
-            name,
-            peer_url: Some(url),
-        } => format!("the member {name} at {url}"),
+        Change::Member { name, peer_url: Some(url) } => format!("the member {name} at {url}"),
         Change::Member { name, peer_url: None } => format!("the removal of {name}"),
         Change::Derived | Change::Unknown(_) => change.to_string(),
     }

@@ -36,9 +36,7 @@ pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, direct
             Some(format!(
                 "its host has a valid {path}, but the copy in the cluster directory has expired. {}Run \
                  'kelson cluster pull {directory}', and then run this command again",
-                wrong_clock(facts)
-                    .map(|finding| finding + ". ")
-                    .unwrap_or_default()
+                wrong_clock(facts).map(|finding| finding + ". ").unwrap_or_default()
             ))
         } else {
             undoes_logged_renewal(member, &delivered, &installed).then(|| {
@@ -55,20 +53,11 @@ pub(super) fn obstacle_to_delivery(member: &DesiredMember, facts: &Facts, direct
         let installed = Certificate::all_in(facts.needed_files.get(path)?);
         let is_premature =
             |ca: &Certificate| ca.is_kelsons_ca() && now < ca.start() && !installed.contains(ca);
-        let ca = Certificate::all_in(member.file_at(path)?)
-            .into_iter()
-            .find(is_premature)?;
-        Some(not_valid_yet(
-            &format!("the new CA in {path}"),
-            ca.start(),
-            facts,
-            directory,
-        ))
+        let ca = Certificate::all_in(member.file_at(path)?).into_iter().find(is_premature)?;
+        Some(not_valid_yet(&format!("the new CA in {path}"), ca.start(), facts, directory))
     };
     let mut own_paths = member.key_pairs.iter().map(|(path, _)| path);
-    own_paths
-        .find_map(of_own_certificate)
-        .or_else(|| member.trust_files.iter().find_map(of_bundle))
+    own_paths.find_map(of_own_certificate).or_else(|| member.trust_files.iter().find_map(of_bundle))
 }
 
 /// Whether `delivered` would replace a newer certificate whose renewal is in the cluster directory's own log.

@@ -53,22 +53,14 @@ impl Agent {
 
     /// Keeps other runs off the machine, until this value is dropped.
     pub(crate) fn lock(&mut self) -> anyhow::Result<()> {
-        if self.remote.is_locked() {
-            Ok(())
-        } else {
-            self.remote.lock()
-        }
+        if self.remote.is_locked() { Ok(()) } else { self.remote.lock() }
     }
 
     /// Sends a request that changes nothing, and returns its reply.
     pub(crate) fn ask<T: DeserializeOwned>(&mut self, request: Request) -> anyhow::Result<T> {
         let is_quick = matches!(request, Request::Observe | Request::LastLogLine);
         let mut session = self.start(request, "")?;
-        receive(
-            &mut session,
-            if is_quick { SHORT_TIMEOUT } else { Duration::MAX },
-            &mut io::sink(),
-        )
+        receive(&mut session, if is_quick { SHORT_TIMEOUT } else { Duration::MAX }, &mut io::sink())
     }
 
     /// Sends a request that changes the machine, and returns its reply. The run must hold the lock.
@@ -84,10 +76,7 @@ impl Agent {
     /// Has the machine convert the snapshot `export` for etcd.
     pub(crate) fn convert_from(&mut self, export: &File) -> anyhow::Result<()> {
         let mut session = self.start_step(Request::ConvertFromExport)?;
-        session.send(&mut SharedReader {
-            file: export,
-            offset: 0,
-        })?;
+        session.send(&mut SharedReader { file: export, offset: 0 })?;
         session.end_input();
         receive(&mut session, Duration::MAX, &mut io::sink())
     }
@@ -109,10 +98,7 @@ impl Agent {
         // Temporary files are deleted with the copy, also if the agent is killed.
         let script = format!("{prologue}\nTMPDIR=$AGENT \"$AGENT/kelson\" {AGENT_COMMAND} 9<&-");
         let mut session = self.remote.start_script(&script, "")?;
-        let call = serde_json::to_string(&Call {
-            options: self.options.clone(),
-            request,
-        })?;
+        let call = serde_json::to_string(&Call { options: self.options.clone(), request })?;
         session.send(&mut (call + "\n").as_bytes())?;
         Ok(session)
     }

@@ -53,10 +53,7 @@ impl Api {
     /// Reads the certificates.
     pub(crate) fn new(credentials: &Credentials) -> anyhow::Result<Self> {
         let access = &credentials.access;
-        let with_timeout = |timeout| Access {
-            timeout,
-            ..access.clone()
-        };
+        let with_timeout = |timeout| Access { timeout, ..access.clone() };
         Ok(Self {
             reports: Reports::new(&with_timeout(PROBE_TIMEOUT))?,
             http: Dialer::for_http(access).map_err(anyhow::Error::msg)?,
@@ -93,10 +90,7 @@ impl Api {
             let route = routes[index];
             match answer {
                 // The member knows a leader, and its read has yet to be tried.
-                Answer::Report {
-                    report,
-                    failed_read: None,
-                } => {
+                Answer::Report { report, failed_read: None } => {
                     let failed_read = self.why_read_fails(route).await;
                     return (Answer::Report { report, failed_read }, Some(route));
                 }
@@ -119,15 +113,12 @@ impl Api {
         let key_prefix = "";
         match self.reports.of(url, key_prefix).await.map(|json| parse(&json)) {
             Ok(Ok(report)) => Answer::Report {
-                failed_read: report
-                    .leader_id()
-                    .is_none()
-                    .then(|| "it has no leader".to_owned()),
+                failed_read: report.leader_id().is_none().then(|| "it has no leader".to_owned()),
                 report: Box::new(report),
             },
-            Ok(Err(error)) => error
-                .downcast()
-                .map_or_else(|error| Answer::Failed(format!("{error:#}")), Answer::TooOld),
+            Ok(Err(error)) => {
+                error.downcast().map_or_else(|error| Answer::Failed(format!("{error:#}")), Answer::TooOld)
+            }
             Err(NoReport::Waits(wait)) => Answer::Waits(wait),
             Err(NoReport::UntrustedIssuer(cause)) => Answer::Rejected(format!(
                 "{cause} (run 'kelson cluster pull', or for a CA of your own replace client-ca.crt, or the file that \
@@ -144,44 +135,27 @@ impl Api {
     /// Has the member make a linearizable read, which proves that it has caught up and has a quorum. Returns
     /// `None` if the read succeeds.
     async fn why_read_fails(&self, url: &Url) -> Option<String> {
-        let probe = exchange(
-            &self.http,
-            url,
-            Request::get("/readyz/linearizable_read"),
-            Vec::new(),
-        );
+        let probe = exchange(&self.http, url, Request::get("/readyz/linearizable_read"), Vec::new());
         let has_read = matches!(tokio::time::timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(_)));
         (!has_read).then(|| "it cannot complete a linearizable read".to_owned())
     }
 
     /// Has the member at `url` add a member with `peer_urls`.
     pub(crate) fn add_member(&self, url: &Url, peer_urls: &[String], is_learner: bool) -> anyhow::Result<()> {
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: peer_urls.to_vec(),
-            is_learner,
-        };
-        self.change(url, async |client| {
-            client.cluster().member_add(client.request(request)).await
-        })
+        let request = pb::MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
+        self.change(url, async |client| client.cluster().member_add(client.request(request)).await)
     }
 
     /// Has the member at `url` remove the member with the hexadecimal `id`.
     pub(crate) fn remove_member(&self, url: &Url, id: &str) -> anyhow::Result<()> {
         let request = pb::MemberRemoveRequest { id: member_id(id)? };
-        self.change(url, async |client| {
-            client.cluster().member_remove(client.request(request)).await
-        })
+        self.change(url, async |client| client.cluster().member_remove(client.request(request)).await)
     }
 
     /// Has the member at `url` give `peer_urls` to the member with the hexadecimal `id`.
     pub(crate) fn update_member(&self, url: &Url, id: &str, peer_urls: &[String]) -> anyhow::Result<()> {
-        let request = pb::MemberUpdateRequest {
-            id: member_id(id)?,
-            peer_ur_ls: peer_urls.to_vec(),
-        };
-        self.change(url, async |client| {
-            client.cluster().member_update(client.request(request)).await
-        })
+        let request = pb::MemberUpdateRequest { id: member_id(id)?, peer_ur_ls: peer_urls.to_vec() };
+        self.change(url, async |client| client.cluster().member_update(client.request(request)).await)
     }
 
     fn change<T>(

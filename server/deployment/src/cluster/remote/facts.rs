@@ -119,10 +119,7 @@ impl Listener {
             "*" => None,
             address => Some(address.parse::<IpAddr>().ok()?.to_canonical()),
         };
-        Some(Self {
-            ip,
-            port: port.parse().ok()?,
-        })
+        Some(Self { ip, port: port.parse().ok()? })
     }
 
     /// Whether no other socket can listen at `address`.
@@ -149,16 +146,12 @@ impl Facts {
 
     /// Whether the machine's own settings turn `--strict-reconfig-check` off.
     pub(crate) fn skips_reconfig_check(&self) -> bool {
-        self.setting("ETCD_STRICT_RECONFIG_CHECK")
-            .map(go_value::parse_bool)
-            == Some(Ok(false))
+        self.setting("ETCD_STRICT_RECONFIG_CHECK").map(go_value::parse_bool) == Some(Ok(false))
     }
 
     /// Returns the data directory that the machine's own settings name.
     pub(crate) fn installed_data_dir(&self) -> &str {
-        let path = self
-            .setting("ETCD_DATA_DIR")
-            .map(|path| path.trim_end_matches('/'));
+        let path = self.setting("ETCD_DATA_DIR").map(|path| path.trim_end_matches('/'));
         path.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_DATA_DIR)
     }
 
@@ -173,15 +166,9 @@ impl Facts {
 
     /// Parses lines of the form `NAME VALUE`. `needed_files` are the paths that the lines refer to by number.
     pub(super) fn parse(lines: &[String], needed_files: &[String]) -> Self {
-        let pairs: Vec<_> = lines
-            .iter()
-            .map(|line| line.split_once(' ').unwrap_or((line, "")))
-            .collect();
+        let pairs: Vec<_> = lines.iter().map(|line| line.split_once(' ').unwrap_or((line, ""))).collect();
         let values = |wanted: &'static str| {
-            pairs
-                .iter()
-                .filter(move |(name, _)| *name == wanted)
-                .map(|(_, value)| *value)
+            pairs.iter().filter(move |(name, _)| *name == wanted).map(|(_, value)| *value)
         };
         let text = |name| values(name).next().map(str::to_owned);
         let has = |name| values(name).next().is_some();
@@ -189,10 +176,7 @@ impl Facts {
         let decoded_text = |name| Some(String::from_utf8_lossy(&bytes(name)?).into_owned());
         let state = text("state").unwrap_or_default();
         let process = text("process");
-        let assignments = values("unit_environment")
-            .filter_map(shlex::split)
-            .flatten()
-            .collect::<Vec<_>>();
+        let assignments = values("unit_environment").filter_map(shlex::split).flatten().collect::<Vec<_>>();
         let mut unit_variables = environment(&assignments.join("\0"));
         for contents in values("unit_file").filter_map(|contents| STANDARD.decode(contents).ok()) {
             unit_variables.extend(env_file::parse_leniently(&String::from_utf8_lossy(&contents)));
@@ -285,9 +269,8 @@ impl Facts {
             self.settings_file.clear();
         }
         let mut environment = pod.applied_variables.clone();
-        if let Some(variables) = environment
-            .as_mut()
-            .filter(|variables| static_pod::is_anothers(variables, &unit))
+        if let Some(variables) =
+            environment.as_mut().filter(|variables| static_pod::is_anothers(variables, &unit))
         {
             variables.clear();
         }
@@ -316,9 +299,7 @@ pub(crate) fn own_boot_id() -> Option<String> {
 /// Parses `/proc/PID/environ`.
 fn environment(text: &str) -> Variables {
     let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
-    pairs
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Parses `member/identity`. Its ids may have leading zeros, which a member's report leaves out.
@@ -329,10 +310,7 @@ fn identity(json: &str) -> Option<Identity> {
         let id = u64::from_str_radix(digits, 16).ok()?;
         Some(format!("{id:x}"))
     };
-    Some(Identity {
-        cluster_id: id("cluster_id")?,
-        member_id: id("member_id")?,
-    })
+    Some(Identity { cluster_id: id("cluster_id")?, member_id: id("member_id")? })
 }
 
 /// Parses the free blocks, their size and the total blocks. Some network and FUSE file systems report no

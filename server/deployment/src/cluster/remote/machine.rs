@@ -125,10 +125,8 @@ impl Remote {
         let mut file =
             File::open(&binary.path).with_context(|| format!("cannot read {}", binary.path.display()))?;
         let bytes = file.metadata()?.len().to_string();
-        let mut session = self.start_script(
-            &call("receive_agent", [&*bytes, binary.digest()?]),
-            "await_silence",
-        )?;
+        let mut session =
+            self.start_script(&call("receive_agent", [&*bytes, binary.digest()?]), "await_silence")?;
         session.send(&mut file)?;
         self.agent = Some(AgentCopy {
             directory: session.await_end(READ_TIMEOUT)?.concat(),
@@ -160,12 +158,7 @@ impl Remote {
 
     /// Whether the machine has a file at `path`.
     pub(crate) fn has_file(&mut self, member: &DesiredMember, path: &str) -> anyhow::Result<bool> {
-        Ok(!self
-            .read(
-                member,
-                &format!("print_needed_file 0 {}", self.on_machine(member, path)),
-            )?
-            .is_empty())
+        Ok(!self.read(member, &format!("print_needed_file 0 {}", self.on_machine(member, path)))?.is_empty())
     }
 
     /// Returns the local URLs that lead through ssh to those given to [`Self::open`].
@@ -175,10 +168,7 @@ impl Remote {
 
     /// Keeps other runs off the machine, until this value is dropped.
     pub(crate) fn lock(&mut self) -> anyhow::Result<()> {
-        self.lock = Some(
-            self.start_script("take_lock", "await_silence")?
-                .hold(READ_TIMEOUT)?,
-        );
+        self.lock = Some(self.start_script("take_lock", "await_silence")?.hold(READ_TIMEOUT)?);
         Ok(())
     }
 
@@ -198,10 +188,7 @@ impl Remote {
         let addresses = addresses.join(" ");
         let records = [CLUSTER_ID_FILE, trust_log::FILE, clients::FILE];
         let files = wanted.files.keys().map(String::as_str).chain(records);
-        let mut calls = vec![call(
-            "print_facts",
-            [key_file(wanted), &addresses].into_iter().chain(files),
-        )];
+        let mut calls = vec![call("print_facts", [key_file(wanted), &addresses].into_iter().chain(files))];
         let numbered_files = member.needed_files.iter().enumerate();
         for (number, path) in numbered_files {
             let place = self.on_machine(member, path);
@@ -237,9 +224,7 @@ impl Remote {
     fn add_configuration(&mut self, facts: &mut Facts) -> anyhow::Result<()> {
         if let Some(path) = facts.with_sources(|sources| sources.config_path()) {
             let output = self.read_at(DEFAULT_DATA_DIR, &call("encoded", ["0", &path]))?;
-            facts.unit.config_file = numbered_contents(&output)
-                .next()
-                .map(|(_, contents)| (path, contents));
+            facts.unit.config_file = numbered_contents(&output).next().map(|(_, contents)| (path, contents));
         }
         facts.flattened = facts.with_sources(|sources| sources.flattened());
         Ok(())
@@ -271,10 +256,7 @@ impl Remote {
 
     /// Makes the machine accept connections on the peer port of `member`. Returns `None` if it cannot.
     pub(crate) fn listen_for_peers(&mut self, member: &DesiredMember) -> anyhow::Result<Option<PortHolder>> {
-        let Some(address) = member
-            .peer_listeners
-            .iter()
-            .min_by_key(|address| address.ip().is_loopback())
+        let Some(address) = member.peer_listeners.iter().min_by_key(|address| address.ip().is_loopback())
         else {
             return Ok(None);
         };
@@ -285,14 +267,12 @@ impl Remote {
 
     /// Has the machine open a TCP connection to `url`.
     pub(crate) fn dial(&mut self, member: &DesiredMember, url: &Url) -> anyhow::Result<Dial> {
-        Ok(
-            match self.read(member, &call("dial", [url.host(), url.port()]))?.pop() {
-                None => Dial::Untried,
-                Some(outcome) if outcome == "connected" => Dial::Connected,
-                Some(outcome) if outcome == "Connection refused" => Dial::Refused,
-                Some(cause) => Dial::Failed(cause),
-            },
-        )
+        Ok(match self.read(member, &call("dial", [url.host(), url.port()]))?.pop() {
+            None => Dial::Untried,
+            Some(outcome) if outcome == "connected" => Dial::Connected,
+            Some(outcome) if outcome == "Connection refused" => Dial::Refused,
+            Some(cause) => Dial::Failed(cause),
+        })
     }
 
     /// Returns why `member` could not write to one of `destinations` from the machine, if that can be found
@@ -303,10 +283,7 @@ impl Remote {
         destinations: &Destinations,
     ) -> anyhow::Result<Option<String>> {
         let mut calls = Vec::from_iter(
-            destinations
-                .directory
-                .iter()
-                .map(|path| call("check_directory", [path.as_str()])),
+            destinations.directory.iter().map(|path| call("check_directory", [path.as_str()])),
         );
         match &destinations.archive {
             Some((Location::Directory(path), _)) => {
@@ -316,10 +293,7 @@ impl Remote {
                 let files = variables
                     .iter()
                     .filter_map(|(name, path)| Some([name.clone(), STANDARD.encode(member.file_at(path)?)]));
-                let words: Vec<_> = [location.to_string()]
-                    .into_iter()
-                    .chain(files.flatten())
-                    .collect();
+                let words: Vec<_> = [location.to_string()].into_iter().chain(files.flatten()).collect();
                 calls.push(
                     self.with_settings(member, &call("check_bucket", words.iter().map(String::as_str))),
                 );
@@ -329,10 +303,7 @@ impl Remote {
         if calls.is_empty() {
             return Ok(None);
         }
-        Ok(self
-            .read(member, &format!("inspect\n{}", calls.join("\n")))?
-            .into_iter()
-            .next())
+        Ok(self.read(member, &format!("inspect\n{}", calls.join("\n")))?.into_iter().next())
     }
 
     /// Returns the SHA-256 of the file at `path`.
@@ -350,8 +321,7 @@ impl Remote {
     /// Copies the binary at `path`, whose SHA-256 is `digest`, beside the installed one, and checks that it
     /// runs.
     pub(crate) fn upload(&mut self, member: &DesiredMember, path: &Path, digest: &str) -> anyhow::Result<()> {
-        self.change_with_file(member, &call("upload", [digest]), path)
-            .map(drop)
+        self.change_with_file(member, &call("upload", [digest]), path).map(drop)
     }
 
     /// Installs the service if the machine lacks it, and then `delivery`.
@@ -363,10 +333,7 @@ impl Remote {
         calls.extend(delivery.marks_stale.then(|| "mark_stale".to_owned()));
         calls.extend(delivery.has_binary.then(|| "install_binary".to_owned()));
         if let Some(drop_in) = member.files.get(ETCD_USER_FILE).filter(|text| !text.is_empty()) {
-            calls.push(call(
-                "inherit_user",
-                [UNIT.trim_end(), String::from_utf8_lossy(drop_in).trim_end()],
-            ));
+            calls.push(call("inherit_user", [UNIT.trim_end(), String::from_utf8_lossy(drop_in).trim_end()]));
         }
         calls.push(call("install_service", [UNIT.trim_end()]));
         calls.push("begin_delivery".to_owned());
@@ -376,18 +343,14 @@ impl Remote {
                 .iter()
                 .map(|(path, contents)| call("receive", [path.as_str(), &STANDARD.encode(contents)])),
         );
-        calls.push(call(
-            "put_in_place",
-            delivery.files.iter().map(|(path, _)| path.as_str()),
-        ));
+        calls.push(call("put_in_place", delivery.files.iter().map(|(path, _)| path.as_str())));
         self.change(member, &calls.join("\n")).map(drop)
     }
 
     /// Adds the drop-in and the needrestart exemption that a delivery would, for a member with the data
     /// directory `data_dir`.
     pub(crate) fn keep_removed_member_stopped(&mut self, data_dir: &str) -> anyhow::Result<()> {
-        self.read_at(data_dir, "inspect\ninstall_drop_in\nexempt_from_needrestart")
-            .map(drop)
+        self.read_at(data_dir, "inspect\ninstall_drop_in\nexempt_from_needrestart").map(drop)
     }
 
     /// Stops the member if it runs, and starts it. It does not wait until the member serves.
@@ -399,11 +362,8 @@ impl Remote {
     pub(crate) fn reboot(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
         self.change(member, "prepare_start")?;
         // A session that breaks off shows that the shutdown has begun.
-        let refusal = self
-            .start_step(member, "request_reboot")?
-            .finish(READ_TIMEOUT)
-            .unwrap_or_default()
-            .join(" ");
+        let refusal =
+            self.start_step(member, "request_reboot")?.finish(READ_TIMEOUT).unwrap_or_default().join(" ");
         match refusal.trim() {
             "" => Ok(()),
             cause => Err(anyhow!("its host refuses to reboot: {cause}")),
@@ -421,8 +381,7 @@ impl Remote {
 
     /// Starts the member with its former settings and binary. `wanted` is that member in the directory.
     pub(crate) fn roll_back(&mut self, member: &DesiredMember, wanted: &DesiredMember) -> anyhow::Result<()> {
-        self.change(member, &call("roll_back", [key_file(wanted)]))
-            .map(drop)
+        self.change(member, &call("roll_back", [key_file(wanted)])).map(drop)
     }
 
     /// Stops and disables the service. A static pod is parked, together with the node's control plane.
@@ -437,25 +396,20 @@ impl Remote {
 
     /// Replaces the machine's `trust.log` with `text`, outside of a delivery.
     pub(crate) fn write_log(&mut self, member: &DesiredMember, text: &str) -> anyhow::Result<()> {
-        self.change(member, &call("write_log", [&*STANDARD.encode(text)]))
-            .map(drop)
+        self.change(member, &call("write_log", [&*STANDARD.encode(text)])).map(drop)
     }
 
     /// Replaces the machine's record of deployments with `text`.
     pub(crate) fn write_deployments(&mut self, member: &DesiredMember, text: &str) -> anyhow::Result<()> {
-        let mut session = self.start_step(
-            member,
-            &call("write_deployments", [&*sha256_hex(text.as_bytes())]),
-        )?;
+        let mut session =
+            self.start_step(member, &call("write_deployments", [&*sha256_hex(text.as_bytes())]))?;
         session.send(&mut text.as_bytes())?;
         session.finish(READ_TIMEOUT).map(drop)
     }
 
     /// Returns the term and the index of a stopped member's last log entry.
     pub(crate) fn log_end(&mut self, member: &DesiredMember) -> anyhow::Result<LogPosition> {
-        let summary = self
-            .change(member, &self.with_settings(member, "print_log_summary"))?
-            .join(" ");
+        let summary = self.change(member, &self.with_settings(member, "print_log_summary"))?.join(" ");
         log_end_in(&summary).with_context(|| format!("'kelson wal-dump' printed no log position: {summary}"))
     }
 
@@ -463,9 +417,7 @@ impl Remote {
     /// binary.
     pub(crate) fn force(&mut self, member: &DesiredMember, settings: &str) -> anyhow::Result<String> {
         let lines = self.change(member, &call("force", [&*STANDARD.encode(settings)]))?;
-        let release = lines
-            .iter()
-            .find_map(|line| line.strip_prefix("Kelson Version: "));
+        let release = lines.iter().find_map(|line| line.strip_prefix("Kelson Version: "));
         Ok(release.unwrap_or_default().to_owned())
     }
 
@@ -498,10 +450,7 @@ impl Remote {
             .iter()
             .filter(|(name, _)| env_file::is_name(name))
             .map(|(name, value)| format!("{name}={} ", self.on_machine(member, value)));
-        format!(
-            "with_settings() {{ {}\"$@\"; }}\n{call}",
-            assignments.collect::<String>()
-        )
+        format!("with_settings() {{ {}\"$@\"; }}\n{call}", assignments.collect::<String>())
     }
 
     fn read(&mut self, member: &DesiredMember, calls: &str) -> anyhow::Result<Vec<String>> {
@@ -510,8 +459,7 @@ impl Remote {
 
     fn read_at(&mut self, data_dir: &str, calls: &str) -> anyhow::Result<Vec<String>> {
         let no_wal_dir = "";
-        self.start_at([data_dir, no_wal_dir], false, calls, NO_EPILOGUE)?
-            .finish(READ_TIMEOUT)
+        self.start_at([data_dir, no_wal_dir], false, calls, NO_EPILOGUE)?.finish(READ_TIMEOUT)
     }
 
     fn change(&mut self, member: &DesiredMember, calls: &str) -> anyhow::Result<Vec<String>> {
@@ -528,13 +476,7 @@ impl Remote {
         let file = File::open(path).with_context(error_context)?;
         let report = progress::bar("sending", file.metadata().with_context(error_context)?.len());
         let mut session = self.start_step(member, calls)?;
-        session
-            .send(&mut ProgressReader {
-                file,
-                report,
-                bytes: 0,
-            })
-            .with_context(error_context)?;
+        session.send(&mut ProgressReader { file, report, bytes: 0 }).with_context(error_context)?;
         let _spinner = progress::spinner("waiting for the host");
         session.finish(Duration::MAX)
     }
@@ -608,9 +550,7 @@ fn library_for_systemd() -> String {
 
 /// Returns the shell command that calls `function` with `arguments`.
 pub(super) fn call<'a>(function: &str, arguments: impl IntoIterator<Item = &'a str>) -> String {
-    arguments.into_iter().fold(function.to_owned(), |line, argument| {
-        line + " " + &shell_word(argument)
-    })
+    arguments.into_iter().fold(function.to_owned(), |line, argument| line + " " + &shell_word(argument))
 }
 
 fn key_file(member: &DesiredMember) -> &str {
@@ -632,10 +572,7 @@ fn log_end_in(summary: &str) -> Option<LogPosition> {
         "none" => Some(LogPosition::default()),
         position => {
             let (term, index) = position.strip_prefix('T')?.split_once('-')?;
-            Some(LogPosition {
-                term: term.parse().ok()?,
-                index: index.parse().ok()?,
-            })
+            Some(LogPosition { term: term.parse().ok()?, index: index.parse().ok()? })
         }
     }
 }
@@ -669,16 +606,8 @@ mod tests {
              UNITS=$PWD/units CONFIG=$PWD NEEDRESTART=$PWD/conf.d/kelson.conf\nmanage() {{ :; }}\n{calls}",
             library_for_systemd()
         );
-        let output = Command::new("sh")
-            .args(["-c", &script])
-            .current_dir(root)
-            .output()
-            .unwrap();
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let output = Command::new("sh").args(["-c", &script]).current_dir(root).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -691,10 +620,7 @@ mod tests {
                 "member 8e9e05c52164694d of cluster cdf818194e3a8c32: entries from 1, last T12-1530, committed T11-1528, vote 12 for 8e9e05c52164694d",
                 position(12, 1530),
             ),
-            (
-                "member 1 of cluster 2: entries from 0, last none, committed none, vote none",
-                position(0, 0),
-            ),
+            ("member 1 of cluster 2: entries from 0, last none, committed none, vote none", position(0, 0)),
             ("member 1 of cluster 2: entries from 1, last 1530", None),
         ] {
             assert_eq!(log_end_in(summary), expected, "{summary}");
@@ -708,10 +634,7 @@ mod tests {
         std::fs::write(root.join("etcd-unit"), "etcd3\n").unwrap();
         assert_eq!(run_library(&root, "block_etcd; print_blocked_units"), "etcd3\n");
         let path = root.join("units/etcd3.service.d").join(drop_ins::BLOCK_OF_ETCD);
-        assert_eq!(
-            std::fs::read_to_string(&path).unwrap(),
-            drop_ins::block_text(path.to_str().unwrap())
-        );
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), drop_ins::block_text(path.to_str().unwrap()));
     }
 
     #[test]

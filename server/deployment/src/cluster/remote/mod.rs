@@ -21,22 +21,14 @@ pub(super) fn concurrently<T: Send, R: Send>(
 ) -> Vec<R> {
     std::thread::scope(|scope| {
         let work = &work;
-        let threads: Vec<_> = items
-            .into_iter()
-            .map(|item| scope.spawn(move || work(item)))
-            .collect();
+        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(move || work(item))).collect();
         let results = threads.into_iter().map(|thread| thread.join());
-        results
-            .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect()
+        results.map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
     })
 }
 
 /// Waits before the next observation of the machines.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the command has no runtime between its calls"
-)]
+#[expect(clippy::disallowed_methods, reason = "the command has no runtime between its calls")]
 pub(super) fn pause() {
     std::thread::sleep(POLL_INTERVAL);
 }

@@ -69,23 +69,15 @@ pub(super) struct Session {
 impl Session {
     /// Starts `ssh`, and sends it `script`. `epilogue` runs after the end has been reported.
     pub(super) fn start(mut ssh: Command, script: &str, epilogue: &str) -> anyhow::Result<Self> {
-        ssh.stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = ssh.spawn().context("cannot run ssh")?;
         let output = child.stdout.take().expect("piped");
         let mut errors = child.stderr.take().expect("piped");
         let (line_sender, lines) = sync_channel(64);
         let (error_sender, error_receiver) = sync_channel(1);
         let input = child.stdin.take();
-        let mut session = Self {
-            child,
-            input,
-            lines,
-            errors: error_receiver,
-            has_begun: false,
-            _heartbeats: None,
-        };
+        let mut session =
+            Self { child, input, lines, errors: error_receiver, has_begun: false, _heartbeats: None };
         in_background(move || {
             let mut output = BufReader::new(output);
             let mut line = Vec::new();
@@ -95,10 +87,7 @@ impl Session {
                 .is_ok_and(|_| line.pop() == Some(b'\n'))
             {
                 // Sending fails once the session is dropped.
-                if line_sender
-                    .send(String::from_utf8_lossy(&line).into_owned())
-                    .is_err()
-                {
+                if line_sender.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
                     break;
                 }
                 line.clear();
@@ -107,10 +96,7 @@ impl Session {
         in_background(move || {
             let mut error_output = Vec::new();
             // A failed read only shortens a message.
-            let _ = errors
-                .by_ref()
-                .take(ERROR_BYTES_MAX)
-                .read_to_end(&mut error_output);
+            let _ = errors.by_ref().take(ERROR_BYTES_MAX).read_to_end(&mut error_output);
             let _ = io::copy(&mut errors, &mut io::sink());
             let _ = error_sender.send(String::from_utf8_lossy(&error_output).into_owned());
         })?;
@@ -198,11 +184,7 @@ impl Session {
 
     fn cause_of_end(&self) -> String {
         let errors = self.errors.recv_timeout(ERROR_TIMEOUT).unwrap_or_default();
-        let lines: Vec<_> = errors
-            .lines()
-            .map(str::trim)
-            .filter(|line| !line.is_empty())
-            .collect();
+        let lines: Vec<_> = errors.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         match lines[lines.len().saturating_sub(ERROR_LINES_MAX)..].join("; ") {
             cause if !cause.is_empty() => cause.trim_end_matches('.').to_owned(),
             _ if self.has_begun => "the remote command ended early".to_owned(),
@@ -222,9 +204,7 @@ impl Drop for Session {
 
 /// Runs `work` on a thread that nothing waits for, because a pipe may stay open after its ssh has ended.
 fn in_background(work: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
-    let thread = std::thread::Builder::new()
-        .name("kelson-ssh".to_owned())
-        .spawn(work);
+    let thread = std::thread::Builder::new().name("kelson-ssh".to_owned()).spawn(work);
     thread.map(drop).context("cannot start a thread")
 }
 
@@ -261,21 +241,13 @@ mod tests {
                 remote_command("ubuntu", &["receive"])
             )
         };
-        let logging = login(&format!(
-            r#"shift; echo "$@" > {0}; tee -a {0} | "$@" | tee -a {0}"#,
-            log.display()
-        ));
-        assert_eq!(
-            run(&logging, "echo secret; cat", "secret\n").unwrap(),
-            ["secret"; 2]
-        );
+        let logging =
+            login(&format!(r#"shift; echo "$@" > {0}; tee -a {0} | "$@" | tee -a {0}"#, log.display()));
+        assert_eq!(run(&logging, "echo secret; cat", "secret\n").unwrap(), ["secret"; 2]);
         let log = std::fs::read_to_string(log).unwrap();
         assert!(log.contains("kelson receive") && !log.contains("secret"), "{log}");
         let refusing = login("echo a password is required >&2; exit 1");
-        assert_eq!(
-            run(&refusing, "true", "").unwrap_err().to_string(),
-            "a password is required"
-        );
+        assert_eq!(run(&refusing, "true", "").unwrap_err().to_string(), "a password is required");
     }
 
     #[test]

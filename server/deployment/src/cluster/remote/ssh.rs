@@ -20,11 +20,7 @@ use crate::setup::names::check_login;
 use kelson_member::config::urls::Url;
 
 /// A machine that does not respond counts as gone after 10 s, or after 20 s once it is connected.
-const TIMEOUTS: [&str; 3] = [
-    "ConnectTimeout=10",
-    "ServerAliveInterval=5",
-    "ServerAliveCountMax=4",
-];
+const TIMEOUTS: [&str; 3] = ["ConnectTimeout=10", "ServerAliveInterval=5", "ServerAliveCountMax=4"];
 
 /// Time limit of a non-interactive login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,11 +68,7 @@ impl Connection {
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in("/tmp");
         let sockets = sockets.context("cannot create a directory in /tmp")?;
-        let target = Target {
-            user: user.to_owned(),
-            address: address.to_owned(),
-            sockets,
-        };
+        let target = Target { user: user.to_owned(), address: address.to_owned(), sockets };
         let mut options = vec!["ControlMaster=yes".to_owned(), "ControlPersist=no".to_owned()];
         options.extend((!may_prompt()).then(|| "BatchMode=yes".to_owned()));
         let mut forward = |url: &Url| {
@@ -87,23 +79,12 @@ impl Connection {
             Url::parse(&format!("{}://{local_address}", url.scheme().name())).map_err(anyhow::Error::msg)
         };
         let tunnels = match urls {
-            Some(urls) => Some(ClientUrls {
-                http: forward(&urls.http)?,
-                grpc: forward(&urls.grpc)?,
-            }),
+            Some(urls) => Some(ClientUrls { http: forward(&urls.http)?, grpc: forward(&urls.grpc)? }),
             None => None,
         };
-        let login_timeout = if may_prompt() {
-            Duration::MAX
-        } else {
-            LOGIN_TIMEOUT
-        };
+        let login_timeout = if may_prompt() { Duration::MAX } else { LOGIN_TIMEOUT };
         let master = log_in(target.command(&options, &[]), login_timeout)?;
-        Ok(Self {
-            target,
-            tunnels,
-            master,
-        })
+        Ok(Self { target, tunnels, master })
     }
 
     /// Starts `script`, as [`Session::start`] does. See [`remote_command`] for `operations`.
@@ -156,9 +137,7 @@ fn log_in(ssh: Command, timeout: Duration) -> anyhow::Result<Session> {
     let script = "";
     let epilogue = "exec cat > /dev/null";
     let mut master = Session::start(ssh, script, epilogue)?;
-    master
-        .await_end(timeout)
-        .map_err(|cause| LoginFailed(format!("{cause:#}")))?;
+    master.await_end(timeout).map_err(|cause| LoginFailed(format!("{cause:#}")))?;
     master.keep_alive()
 }
 

@@ -37,19 +37,12 @@ impl Host {
                 survey.changes_user = form == Form::OwnUser;
                 survey.user_drop_in = service.user_drop_in(form);
                 findings.warnings.extend(
-                    service::replaced_settings()
-                        .into_iter()
-                        .chain(service::other_packaged_release()),
+                    service::replaced_settings().into_iter().chain(service::other_packaged_release()),
                 );
                 if survey.changes_user {
                     check_relocation(&service, findings);
                 }
-                inspect(
-                    &etcds_settings,
-                    &account,
-                    |topic| !SETTINGS_TOPICS.contains(&topic),
-                    findings,
-                );
+                inspect(&etcds_settings, &account, |topic| !SETTINGS_TOPICS.contains(&topic), findings);
             }
             Runner::Pod(pod) => {
                 pod.check(findings);
@@ -66,10 +59,7 @@ impl Host {
     }
 
     fn survey(&self) -> Survey {
-        Survey {
-            free_bytes: paths::free_bytes(&self.data_dir),
-            ..Survey::default()
-        }
+        Survey { free_bytes: paths::free_bytes(&self.data_dir), ..Survey::default() }
     }
 
     /// Checks the rollback, while Kelson serves. A static pod would get etcd's `image`.
@@ -91,34 +81,23 @@ impl Host {
                 }
             }
         }
-        findings
-            .problems
-            .extend(self.check_not_forced().err().map(|cause| format!("{cause}.")));
+        findings.problems.extend(self.check_not_forced().err().map(|cause| format!("{cause}.")));
         if self.running.is_none()
             && let Err(cause) = self.examine()
         {
             survey.refusal = Some(format!("{cause:#}"));
         }
-        if settings
-            .setting("encryption-key-file")
-            .or(settings.setting("encryption-key-command"))
-            .is_some()
-        {
+        if settings.setting("encryption-key-file").or(settings.setting("encryption-key-command")).is_some() {
             findings
                 .warnings
                 .push("etcd has no encryption at rest, so its files will be PLAINTEXT.".to_owned());
         }
-        if settings
-            .setting("archive-url")
-            .or(settings.setting("auto-backup-dir"))
-            .is_some()
-        {
+        if settings.setting("archive-url").or(settings.setting("auto-backup-dir")).is_some() {
             findings.warnings.push("etcd makes no backups by itself, so the archive and the automatic backups END. Schedule snapshots.".to_owned());
         }
-        if let (Some((Server::Kelson, _)), Ok(status)) = (
-            self.running,
-            self.member().and_then(|member| member.serving_status()),
-        ) {
+        if let (Some((Server::Kelson, _)), Ok(status)) =
+            (self.running, self.member().and_then(|member| member.serving_status()))
+        {
             self.check_room(status.used_bytes, survey.free_bytes, findings);
         }
         survey
@@ -128,10 +107,7 @@ impl Host {
     fn check_room(&self, used_bytes: u64, free_bytes: Option<u64>, findings: &mut Findings) {
         // docs/storage.md has this margin.
         let etcd_bytes = used_bytes + used_bytes / 50;
-        let quota = match self
-            .etcds_quota()
-            .and_then(|text| quantity::signed_size(&text).ok())
-        {
+        let quota = match self.etcds_quota().and_then(|text| quantity::signed_size(&text).ok()) {
             None | Some(0) => QUOTA_BYTES_DEFAULT,
             Some(bytes) => u64::try_from(bytes).unwrap_or(u64::MAX),
         };
@@ -178,13 +154,11 @@ fn check_relocation(service: &Service, findings: &mut Findings) {
             service.kelson_dir.display()
         ));
     }
-    findings
-        .problems
-        .extend(obstacles.problems.iter().map(|obstacle| {
-            format!(
-                "{obstacle} The data would move to the user kelson, because purging Debian's etcd package \
+    findings.problems.extend(obstacles.problems.iter().map(|obstacle| {
+        format!(
+            "{obstacle} The data would move to the user kelson, because purging Debian's etcd package \
              deletes /var/lib/etcd. With --in-place the data is not moved, and the package must never be \
              purged."
-            )
-        }));
+        )
+    }));
 }

@@ -31,10 +31,8 @@ fn find_unit(options: &Options) -> anyhow::Result<Unit> {
         let unit = Unit::new(&process.service().filter(|name| is_name_for_etcd(name))?);
         (unit.process() == Some(process)).then_some(unit)
     };
-    let mut units: Vec<_> = Process::all()
-        .filter(|process| process.name() == "etcd")
-        .filter_map(unit_of)
-        .collect();
+    let mut units: Vec<_> =
+        Process::all().filter(|process| process.name() == "etcd").filter_map(unit_of).collect();
     if units.len() > 1 {
         let names: Vec<_> = units.iter().map(|unit| unit.name.as_str()).collect();
         bail!(
@@ -49,9 +47,7 @@ fn find_unit(options: &Options) -> anyhow::Result<Unit> {
 /// can the data be renamed.
 fn on_mount_of(directory: PathBuf, kelson_dir: &Path) -> PathBuf {
     let mut aliases = paths::entries(kelson_dir).into_iter();
-    aliases
-        .find(|alias| is_same(alias, &directory))
-        .unwrap_or(directory)
+    aliases.find(|alias| is_same(alias, &directory)).unwrap_or(directory)
 }
 
 /// Returns etcd's data directory and the member's settings, on a machine that no migration has left a record
@@ -81,14 +77,10 @@ fn without_record(
 /// with `running` directories has a copy of that data. An interrupted run may have started etcd elsewhere.
 fn unused_conversion(running: &Directories) -> Option<Directories> {
     let kelson_settings = ServerInvocation::of_environment_file();
-    let data_dir = system::read_line(ORIGIN_FILE)
-        .map(PathBuf::from)
-        .or_else(|| kelson_settings.path("data-dir"))?;
+    let data_dir =
+        system::read_line(ORIGIN_FILE).map(PathBuf::from).or_else(|| kelson_settings.path("data-dir"))?;
     let wal_dir = kelson_settings.separate_wal_dir();
-    let running_wal = running
-        .wal_dir
-        .clone()
-        .unwrap_or_else(|| running.data_dir.join("member/wal"));
+    let running_wal = running.wal_dir.clone().unwrap_or_else(|| running.data_dir.join("member/wal"));
     let (running_cluster, _) = Follower::ids(&running_wal).ok()?;
     let is_unused = leave::record_in(&data_dir)?.cluster_id != running_cluster
         && leave::kept_copy(&data_dir, wal_dir.as_deref()).is_ok_and(|kept| kept.is_some());
@@ -99,10 +91,7 @@ fn unused_conversion(running: &Directories) -> Option<Directories> {
 /// `converted` data count, because that etcd may have been restored from a snapshot and used for weeks.
 fn check_is_empty(running: &Directories, converted: &Directories) -> anyhow::Result<()> {
     let database = Database::open(&ReadOnlyDisk::new(), &running.data_dir.join("member/snap/db"));
-    if database
-        .and_then(|database| database.newest())
-        .is_ok_and(|(revision, _)| revision <= 1)
-    {
+    if database.and_then(|database| database.newest()).is_ok_and(|(revision, _)| revision <= 1) {
         return Ok(());
     }
     let [running, converted] = [running, converted].map(|directories| directories.data_dir.display());
@@ -158,13 +147,11 @@ impl Host {
         let (etcd, kelson) = (unit.process(), kelson_unit.process());
         let is_kelson_in_charge = kelson.is_some() || (!kelson_unit.is_blocked() && kelson_unit.is_enabled());
         let is_etcd_in_charge = !is_kelson_in_charge && !unit.is_blocked();
-        let etcds_settings = etcd
-            .filter(|process| process.open_data_dir().is_some())
-            .map(|process| {
-                let mut settings = ServerInvocation::of_process(process);
-                settings.drop_what_etcd_ignores();
-                settings
-            });
+        let etcds_settings = etcd.filter(|process| process.open_data_dir().is_some()).map(|process| {
+            let mut settings = ServerInvocation::of_process(process);
+            settings.drop_what_etcd_ignores();
+            settings
+        });
         let name = &unit.name;
         if let Some(moved) =
             Unit::blocked_etcd().filter(|moved| moved.name != *name && etcds_settings.is_some())
@@ -175,13 +162,9 @@ impl Host {
                 moved.name
             );
         }
-        let running_directories = etcds_settings
-            .as_ref()
-            .filter(|_| is_etcd_in_charge)
-            .map(|settings| Directories {
-                data_dir: settings.data_dir(),
-                wal_dir: settings.separate_wal_dir(),
-            });
+        let running_directories = etcds_settings.as_ref().filter(|_| is_etcd_in_charge).map(|settings| {
+            Directories { data_dir: settings.data_dir(), wal_dir: settings.separate_wal_dir() }
+        });
         let mut expected_directories = options.etcd_directories.clone();
         if let (None, Some(running)) = (&expected_directories, &running_directories)
             && let Some(converted) = unused_conversion(running)
@@ -190,9 +173,7 @@ impl Host {
             expected_directories = Some(converted);
         }
         let foreign_directories = running_directories.filter(|running| {
-            expected_directories
-                .as_ref()
-                .is_some_and(|expected| !are_same(running, expected))
+            expected_directories.as_ref().is_some_and(|expected| !are_same(running, expected))
         });
         let (etcd_dir, settings) = match (etcds_settings, system::read_line(ORIGIN_FILE)) {
             (Some(settings), _) if is_etcd_in_charge => (settings.data_dir(), settings),
@@ -204,19 +185,12 @@ impl Host {
             ),
             _ => without_record(&unit, is_kelson_in_charge, is_etcd_in_charge)?,
         };
-        let directories = expected_directories.unwrap_or_else(|| Directories {
-            data_dir: etcd_dir,
-            wal_dir: settings.separate_wal_dir(),
-        });
+        let directories = expected_directories
+            .unwrap_or_else(|| Directories { data_dir: etcd_dir, wal_dir: settings.separate_wal_dir() });
         let mut service = Service::new(unit, &directories.data_dir, directories.wal_dir.as_deref());
         service.etcd_dir = on_mount_of(service.etcd_dir, &paths::resolve(Path::new(DEFAULT_DATA_DIR)));
         let is_etcd_running = is_etcd_in_charge && etcd.is_some();
-        let data_dir = if is_etcd_running {
-            &service.etcd_dir
-        } else {
-            service.data_dir()
-        }
-        .to_owned();
+        let data_dir = if is_etcd_running { &service.etcd_dir } else { service.data_dir() }.to_owned();
         let has_kelsons_data = data_dir.join("member/identity").exists();
         if is_etcd_running
             && has_kelsons_data

@@ -53,9 +53,7 @@ pub(super) struct Host {
 
 impl Host {
     fn wal_path(&self) -> PathBuf {
-        self.wal_dir
-            .clone()
-            .unwrap_or_else(|| self.data_dir.join("member/wal"))
+        self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("member/wal"))
     }
 
     fn data(&self) -> Option<Data> {
@@ -65,11 +63,7 @@ impl Host {
             let identity = data_dir::identity_in(&self.data_dir).ok()??;
             (Server::Kelson, (identity.cluster_id, identity.member_id))
         };
-        Some(Data {
-            format,
-            cluster_id,
-            member_id,
-        })
+        Some(Data { format, cluster_id, member_id })
     }
 
     fn trace(&self) -> Trace {
@@ -88,10 +82,8 @@ impl Host {
     /// Connects to the running member.
     pub(super) fn member(&self) -> anyhow::Result<MemberClient> {
         let (server, process) = self.running.context("it is not running")?;
-        let data = self
-            .data()
-            .filter(|data| data.format == server)
-            .context("it is still converting the data")?;
+        let data =
+            self.data().filter(|data| data.format == server).context("it is still converting the data")?;
         let mut settings = ServerInvocation::of_process(process);
         if server == Server::Etcd {
             settings.drop_what_etcd_ignores();
@@ -146,9 +138,8 @@ impl Host {
 
     pub(super) fn state(&self) -> State {
         let member = self.member();
-        let mismatch = self
-            .mismatch_of_directories()
-            .or_else(|| self.mismatch_of_data(member.as_ref().ok()?));
+        let mismatch =
+            self.mismatch_of_directories().or_else(|| self.mismatch_of_data(member.as_ref().ok()?));
         let status = match &mismatch {
             Some(mismatch) => Err(anyhow!(mismatch.clone())),
             None => member.and_then(|member| member.serving_status()),
@@ -163,10 +154,7 @@ impl Host {
             peer_urls: urls("initial-advertise-peer-urls"),
             client_urls: urls("advertise-client-urls"),
             api_server,
-            etcd_directories: Directories {
-                data_dir: etcd_dir.clone(),
-                wal_dir: self.wal_dir.clone(),
-            },
+            etcd_directories: Directories { data_dir: etcd_dir.clone(), wal_dir: self.wal_dir.clone() },
             mismatch,
             manager: match &self.runner {
                 Runner::Service(service) => Manager::Unit(service.etcd.name.clone()),
@@ -192,10 +180,7 @@ impl Host {
             Ok(roster) => Ok(roster),
             Err(_) if has_etcd_database(&self.data_dir) => {
                 let source = Source::inspect(&self.data_dir.join("member/snap/db"), &self.wal_path())?;
-                Ok(conversion::roster(
-                    source.summary().end.index,
-                    &source.members.list(),
-                ))
+                Ok(conversion::roster(source.summary().end.index, &source.members.list()))
             }
             Err(cause) if self.running.is_some() => Err(cause),
             Err(_) => Ok(self.examine()?.roster),
@@ -258,22 +243,15 @@ impl Host {
     }
 
     pub(super) fn start_shadow(&self) -> anyhow::Result<(Shadow, MemberClient)> {
-        let (account, member) = (
-            Account::of_process(self.etcd()?).context("etcd has exited")?,
-            self.member()?,
-        );
-        Ok((
-            Shadow::start(&member, &account, &self.data_dir, self.wal_dir.as_deref())?,
-            member,
-        ))
+        let (account, member) =
+            (Account::of_process(self.etcd()?).context("etcd has exited")?, self.member()?);
+        Ok((Shadow::start(&member, &account, &self.data_dir, self.wal_dir.as_deref())?, member))
     }
 
     fn remove_shadow(&self) -> anyhow::Result<()> {
         let directory = self.data_dir.join(BESIDE_MEMBER);
         let is_own = |path: &PathBuf| {
-            ["state", "copy", "etcd.snapshot"]
-                .iter()
-                .any(|start| paths::name_of(path).starts_with(start))
+            ["state", "copy", "etcd.snapshot"].iter().any(|start| paths::name_of(path).starts_with(start))
         };
         match paths::entries(&directory).iter().all(is_own) {
             true => system::remove(directory),
@@ -307,10 +285,7 @@ impl Host {
             Runner::Service(service) => service,
             Runner::Pod(pod) => return pod.settings.clone(),
         };
-        let UnitSettings {
-            mut known,
-            is_complete,
-        } = UnitSettings::of(&service.etcd);
+        let UnitSettings { mut known, is_complete } = UnitSettings::of(&service.etcd);
         if !is_complete && known.setting(QUOTA).is_none() {
             known.set(QUOTA, self.kelsons_settings().setting(QUOTA).as_deref());
         }

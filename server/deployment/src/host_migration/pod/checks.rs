@@ -20,12 +20,7 @@ use super::runtime::{self, Sandboxes};
 impl Pod {
     /// Fails unless the host has the pod's directories at the same paths. All other code relies on that.
     pub(crate) fn check_volumes(&self) -> anyhow::Result<()> {
-        for directory in self
-            .settings
-            .path("data-dir")
-            .iter()
-            .chain(&self.settings.separate_wal_dir())
-        {
+        for directory in self.settings.path("data-dir").iter().chain(&self.settings.separate_wal_dir()) {
             let on_host = self.manifest.host_path(directory);
             if !on_host.is_some_and(|on_host| on_host == *directory || is_same(&on_host, directory)) {
                 bail!(
@@ -54,9 +49,8 @@ impl Pod {
                 .problem("the kubelet is not running, so nothing would start the member again. Start it.");
         }
         if let Err(cause) = Sandboxes::list() {
-            findings.problem(format!(
-                "crictl, which pulls the image and watches the pods, fails: {cause:#}."
-            ));
+            findings
+                .problem(format!("crictl, which pulls the image and watches the pods, fails: {cause:#}."));
         }
         // The second look rules out a pod that has stopped meanwhile.
         let is_running = || !self.is_parked && self.process().is_some();
@@ -71,10 +65,7 @@ impl Pod {
         let mut parked_pods: Vec<_> = manifests.map(|own| own.pod_name()).collect();
         parked_pods.push(self.manifest.pod_name());
         for (path, other) in Manifest::all_installed() {
-            let mut known_paths = components
-                .iter()
-                .map(|component| component.installed)
-                .chain([MANIFEST]);
+            let mut known_paths = components.iter().map(|component| component.installed).chain([MANIFEST]);
             if !known_paths.any(|known| path == Path::new(known)) && parked_pods.contains(&other.pod_name()) {
                 findings.problem(format!(
                     "the kubelet also reads {}, and could run that pod instead. Move the file elsewhere.",
@@ -90,11 +81,7 @@ impl Pod {
         let has_other_settings = self.process().is_some_and(|(_, process)| {
             let environment = process.environment();
             let environment = Start::of(&environment).original(&environment);
-            let flags = self
-                .settings
-                .flags
-                .iter()
-                .map(|word| manifest::expand(word, &environment));
+            let flags = self.settings.flags.iter().map(|word| manifest::expand(word, &environment));
             let has_variable = |(name, value): &(String, String)| {
                 environment.contains(&(name.clone(), manifest::expand(value, &environment)))
             };
@@ -145,9 +132,7 @@ impl Pod {
             && let Some(original) = Manifest::read(ORIGINAL_MANIFEST).map(|original| original.settings())
         {
             settings.flags.retain(|flag| !original.flags.contains(flag));
-            settings
-                .variables
-                .retain(|variable| !original.variables.contains(variable));
+            settings.variables.retain(|variable| !original.variables.contains(variable));
         }
         if !settings.flags.is_empty() || !settings.variables.is_empty() {
             findings.warnings.push(format!(

@@ -19,10 +19,8 @@ pub(super) struct Component {
     parked: &'static str,
 }
 
-pub(super) const API_SERVER: Component = Component {
-    installed: API_SERVER_MANIFEST,
-    parked: PARKED_API_SERVER_MANIFEST,
-};
+pub(super) const API_SERVER: Component =
+    Component { installed: API_SERVER_MANIFEST, parked: PARKED_API_SERVER_MANIFEST };
 
 /// kube-apiserver, and the programs that keep a cache of its objects.
 pub(super) const CONTROL_PLANE: [Component; 3] = [
@@ -63,9 +61,7 @@ impl Component {
 /// Returns the manifests that are parked.
 pub(super) fn parked() -> impl Iterator<Item = Manifest> {
     let components = CONTROL_PLANE.into_iter();
-    components
-        .filter(|component| component.is_parked())
-        .filter_map(Component::manifest)
+    components.filter(|component| component.is_parked()).filter_map(Component::manifest)
 }
 
 /// Whether a program of the control plane runs.

@@ -40,9 +40,7 @@ pub(crate) fn run(words: &[String]) -> anyhow::Result<String> {
     let pod = Pod::find().filter(|pod| !pod.is_left_by_reset());
     let present = || pod.as_ref().with_context(|| format!("{MANIFEST} does not exist"));
     Ok(match words[..] {
-        ["locate"] => pod
-            .as_ref()
-            .map_or_else(|| format!("{CONFIG_DIRECTORY}\n0 0"), Pod::locate),
+        ["locate"] => pod.as_ref().map_or_else(|| format!("{CONFIG_DIRECTORY}\n0 0"), Pod::locate),
         ["describe"] => serde_json::to_string(&pod.as_ref().map(Pod::facts).unwrap_or_default())?,
         ["login"] => serde_json::to_string(&kubeadm_login(&present()?.settings).unwrap_or_default())?,
         ["last-log-line"] => present()?.last_log_line()?,
@@ -50,9 +48,7 @@ pub(crate) fn run(words: &[String]) -> anyhow::Result<String> {
             "{path} is in no hostPath volume of the pod, so the backups would be lost with the container. Use a bucket"
         ),
         ["check-directory", _] => String::new(),
-        ["host-path", path] => pod
-            .as_ref()
-            .map_or_else(|| path.to_owned(), |pod| pod.on_host(path)),
+        ["host-path", path] => pod.as_ref().map_or_else(|| path.to_owned(), |pod| pod.on_host(path)),
         ["start"] => present()?.start().map(|()| String::new())?,
         ["halt"] => present()?.halt_control_plane().map(|()| String::new())?,
         _ => bail!("this command is only for 'kelson cluster'"),
@@ -67,16 +63,12 @@ impl Pod {
     /// Whether the manifest was parked when `kubeadm reset` deleted the certificates. kubeadm does not know
     /// that place.
     fn is_left_by_reset(&self) -> bool {
-        let certificate = self
-            .settings
-            .path("cert-file")
-            .and_then(|path| self.manifest.host_path(&path));
+        let certificate = self.settings.path("cert-file").and_then(|path| self.manifest.host_path(&path));
         self.is_parked && certificate.is_some_and(|path| !path.exists())
     }
 
     fn settings_directory_or_default(&self) -> PathBuf {
-        self.settings_directory()
-            .unwrap_or_else(|| CONFIG_DIRECTORY.into())
+        self.settings_directory().unwrap_or_else(|| CONFIG_DIRECTORY.into())
     }
 
     /// Returns where the host has the file that a setting names by `path`.
@@ -111,9 +103,7 @@ impl Pod {
         let mut findings = Findings::default();
         self.check_node(&CONTROL_PLANE, &mut findings);
         findings.problems.extend(self.check_settings_directory());
-        findings
-            .problems
-            .extend(self.check_volumes().err().map(|cause| cause.to_string()));
+        findings.problems.extend(self.check_volumes().err().map(|cause| cause.to_string()));
         PodFacts {
             has_manifest: true,
             is_parked: self.is_parked,
@@ -180,9 +170,7 @@ impl Pod {
         system::write_file(&request, 0o644, former_id.to_string())?;
         process.signal(Signal::TERM);
         let has_restarted = || ![0, former_id].contains(&start_of(process).id);
-        system::wait_until(EXIT_TIMEOUT, || {
-            has_restarted() || process.await_exit(Duration::ZERO)
-        });
+        system::wait_until(EXIT_TIMEOUT, || has_restarted() || process.await_exit(Duration::ZERO));
         let has_restarted = has_restarted();
         system::remove(&request)?;
         Ok(has_restarted)

@@ -75,10 +75,7 @@ impl Manifest {
     pub(super) fn pod_name(&self) -> PodName {
         let field =
             |name: &str, default: &str| self.pod["metadata"][name].as_str().unwrap_or(default).to_owned();
-        PodName {
-            namespace: field("namespace", "default"),
-            name: field("name", ""),
-        }
+        PodName { namespace: field("namespace", "default"), name: field("name", "") }
     }
 
     fn container(&self) -> &Value {
@@ -109,12 +106,8 @@ impl Manifest {
                 variables.push((name.to_owned(), expand(value, &variables)));
             }
         }
-        let words = ["command", "args"]
-            .into_iter()
-            .flat_map(|field| items(&self.container()[field]));
-        let flags = words
-            .filter_map(Value::as_str)
-            .skip_while(|word| !word.starts_with('-'));
+        let words = ["command", "args"].into_iter().flat_map(|field| items(&self.container()[field]));
+        let flags = words.filter_map(Value::as_str).skip_while(|word| !word.starts_with('-'));
         ServerInvocation {
             flags: flags.map(|word| expand(word, &variables)).collect(),
             variables,
@@ -130,10 +123,7 @@ impl Manifest {
             .min_by_key(|(_, rest)| rest.components().count())?;
         let volume = items(&self.pod["spec"]["volumes"]).find(|volume| volume["name"] == mount["name"])?;
         let root = Path::new(volume["hostPath"]["path"].as_str()?);
-        Some(
-            root.join(mount["subPath"].as_str().unwrap_or_default())
-                .join(rest),
-        )
+        Some(root.join(mount["subPath"].as_str().unwrap_or_default()).join(rest))
     }
 
     /// Whether the edits below work: there is one container, and its image and each `--flag=value` have a
@@ -172,11 +162,7 @@ impl Manifest {
     /// Returns the manifest without the flags that only Kelson has.
     pub(super) fn without_kelsons_flags(&self) -> Self {
         let lines = self.text.split_inclusive('\n');
-        Self::new(
-            lines
-                .filter(|line| !flag_in(line).is_some_and(flags::is_only_kelsons))
-                .collect(),
-        )
+        Self::new(lines.filter(|line| !flag_in(line).is_some_and(flags::is_only_kelsons)).collect())
     }
 
     /// Returns the flags that [`Self::without_kelsons_flags`] removes, apart from the migration's own.
@@ -222,16 +208,10 @@ spec:
             kelsons.settings().flags,
             ["--data-dir=/var/lib/etcd", "--shadow-dir=/shadow", "--name=a"]
         );
-        let tuned = Manifest::new(
-            kelsons
-                .text
-                .replace("- etcd\n", "- etcd\n    - --compact-near-quota=true\n"),
-        );
+        let tuned =
+            Manifest::new(kelsons.text.replace("- etcd\n", "- etcd\n    - --compact-near-quota=true\n"));
         assert_eq!(tuned.kelsons_flags(), ["--compact-near-quota"]);
-        assert_eq!(
-            tuned.without_kelsons_flags().with_image(etcds.image(), None).text,
-            ETCDS
-        );
+        assert_eq!(tuned.without_kelsons_flags().with_image(etcds.image(), None).text, ETCDS);
     }
 
     #[test]
@@ -239,10 +219,7 @@ spec:
         let manifest = Manifest::new(ETCDS.to_owned());
         let settings = manifest.settings();
         assert_eq!(settings.setting("quota-backend-bytes").unwrap(), "4000000");
-        assert_eq!(
-            manifest.host_path(&settings.data_dir()).unwrap(),
-            Path::new("/srv/etcd")
-        );
+        assert_eq!(manifest.host_path(&settings.data_dir()).unwrap(), Path::new("/srv/etcd"));
         assert_eq!(manifest.host_path(Path::new("/var/log")), None);
     }
 
@@ -254,10 +231,7 @@ spec:
             ("  volumes:", "  - image: sidecar\n  volumes:"),
             ("spec:", "spec: ["),
         ] {
-            assert!(
-                !Manifest::new(ETCDS.replace(part, replacement)).is_editable(),
-                "{replacement}"
-            );
+            assert!(!Manifest::new(ETCDS.replace(part, replacement)).is_editable(), "{replacement}");
         }
     }
 }

@@ -109,11 +109,7 @@ impl Pod {
         let installed = Manifest::read(MANIFEST);
         let is_parked = installed.is_none();
         let manifest = installed.or_else(|| Manifest::read(PARKED_MANIFEST))?;
-        Some(Self {
-            settings: manifest.settings(),
-            manifest,
-            is_parked,
-        })
+        Some(Self { settings: manifest.settings(), manifest, is_parked })
     }
 
     fn image(&self) -> &str {
@@ -138,11 +134,7 @@ impl Pod {
 
     /// Returns the server that the kubelet runs. Only Kelson can run on Kelson's data, whatever the image is.
     pub(super) fn in_charge(&self) -> Option<Server> {
-        (!self.is_parked).then_some(if self.is_kelsons() {
-            Server::Kelson
-        } else {
-            Server::Etcd
-        })
+        (!self.is_parked).then_some(if self.is_kelsons() { Server::Kelson } else { Server::Etcd })
     }
 
     fn is_kelsons(&self) -> bool {
@@ -206,11 +198,7 @@ impl Pod {
     /// a broken image exits too quickly to be seen as a process.
     pub(super) fn has_exited(&self) -> bool {
         let pod = self.manifest.pod_name();
-        let limit = if self.manifest.always_pulls() {
-            PULL_TIMEOUT
-        } else {
-            CREATION_TIMEOUT
-        };
+        let limit = if self.manifest.always_pulls() { PULL_TIMEOUT } else { CREATION_TIMEOUT };
         // Where the manifest is replaced in place, the previous pod's sandbox outlasts its container.
         let replaced_at = std::fs::metadata(MANIFEST).and_then(|file| file.modified()).ok();
         let replaced_at = replaced_at.filter(|_| Self::api_server() == ApiServer::Remote);
@@ -277,10 +265,7 @@ impl Pod {
     /// Replaces the pod by one with etcd's image.
     pub(super) fn start_etcd(&self) -> anyhow::Result<()> {
         if !has_etcd_database(&self.settings.data_dir()) {
-            bail!(
-                "{} has no member data in etcd's format",
-                self.settings.data_dir().display()
-            );
+            bail!("{} has no member data in etcd's format", self.settings.data_dir().display());
         }
         let image = system::read_line(NEXT_IMAGE_FILE).or_else(|| self.etcd_image());
         let image = image.context("etcd's image is not known")?;
@@ -409,9 +394,8 @@ impl Pod {
     /// kubelet sends SIGTERM by itself, but would let each server drain for 30 s.
     fn stop_pods(&self, elapsed: Duration) -> anyhow::Result<()> {
         let remaining_pods = Sandboxes::list().map(|sandboxes| {
-            let of_components: Vec<_> = component::parked()
-                .flat_map(|manifest| sandboxes.of(&manifest.pod_name()))
-                .collect();
+            let of_components: Vec<_> =
+                component::parked().flat_map(|manifest| sandboxes.of(&manifest.pod_name())).collect();
             for sandbox in &of_components {
                 // This fails if the container has exited meanwhile. Otherwise the next round tries again.
                 let _ = runtime::kill_containers(sandbox);
@@ -424,9 +408,7 @@ impl Pod {
         }
         match remaining_pods? {
             0 => Ok(()),
-            _ => Err(anyhow!(
-                "the kubelet has not stopped the pods whose manifests were removed"
-            )),
+            _ => Err(anyhow!("the kubelet has not stopped the pods whose manifests were removed")),
         }
     }
 
@@ -441,14 +423,7 @@ impl Pod {
         let own_pods = pods.filter(|pod| paths::name_of(pod).starts_with("kube-system_etcd-"));
         let logs = own_pods.flat_map(|pod| paths::entries(&pod.join("etcd")));
         let newest = logs.max_by_key(|log| log.metadata().and_then(|file| file.modified()).ok());
-        let line = run(
-            "tail",
-            &[
-                "-n",
-                "1",
-                &newest.context("the pod has no log")?.to_string_lossy(),
-            ],
-        )?;
+        let line = run("tail", &["-n", "1", &newest.context("the pod has no log")?.to_string_lossy()])?;
         // The runtime puts the time, the stream and a mark in front.
         Ok(line.splitn(4, ' ').last().unwrap_or_default().to_owned())
     }

@@ -16,11 +16,7 @@ fn list(words: &[&str], field: &str) -> anyhow::Result<Vec<Value>> {
         return Ok(Vec::new());
     }
     let mut response: Value = serde_json::from_str(&output).context("cannot read the output of crictl")?;
-    Ok(response
-        .get_mut(field)
-        .and_then(Value::as_array_mut)
-        .map(std::mem::take)
-        .unwrap_or_default())
+    Ok(response.get_mut(field).and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
 }
 
 /// The node's pod sandboxes that are in one state.
@@ -45,10 +41,7 @@ impl Sandboxes {
         let manifests = Manifest::all_installed();
         Ok(Self {
             all: list(&["pods", "--state", state], "items")?,
-            static_pods: manifests
-                .iter()
-                .map(|(_, manifest)| manifest.pod_name())
-                .collect(),
+            static_pods: manifests.iter().map(|(_, manifest)| manifest.pod_name()).collect(),
         })
     }
 
@@ -69,11 +62,7 @@ impl Sandboxes {
                 && could_be(sandbox, pod)
                 && !self.static_pods.iter().any(is_better_match)
         };
-        self.all
-            .iter()
-            .filter(is_own)
-            .filter_map(|sandbox| sandbox["id"].as_str())
-            .collect()
+        self.all.iter().filter(is_own).filter_map(|sandbox| sandbox["id"].as_str()).collect()
     }
 
     /// Whether the newest container of `pod` has exited or has failed to start, or none has started within
@@ -84,10 +73,7 @@ impl Sandboxes {
             let nanoseconds = sandbox["createdAt"].as_str()?.parse().ok()?;
             Some(UNIX_EPOCH + Duration::from_nanos(nanoseconds))
         };
-        let mut sandboxes = self
-            .of(pod)
-            .into_iter()
-            .filter(|id| created_at(id) >= replaced_at);
+        let mut sandboxes = self.of(pod).into_iter().filter(|id| created_at(id) >= replaced_at);
         sandboxes.any(|id| match newest_container(id) {
             Ok(Some(state)) if state != CREATED => state == "CONTAINER_EXITED",
             Ok(_) => created_at(id).is_some_and(|time| OffsetDateTime::now_utc() >= time + limit),
@@ -132,9 +118,7 @@ pub(super) fn remove(sandbox: &str) -> anyhow::Result<()> {
 /// Returns the state of the newest container of `sandbox`, if it has one.
 fn newest_container(sandbox: &str) -> anyhow::Result<Option<String>> {
     let containers = list(&["ps", "--all", "--pod", sandbox], "containers")?;
-    let newest = containers
-        .iter()
-        .max_by_key(|container| container["metadata"]["attempt"].as_u64());
+    let newest = containers.iter().max_by_key(|container| container["metadata"]["attempt"].as_u64());
     Ok(newest.and_then(|container| Some(container["state"].as_str()?.to_owned())))
 }
 
@@ -162,10 +146,7 @@ mod tests {
                 "annotations": {"kubernetes.io/config.source": source},
             })
         };
-        let pod = |name: &str| PodName {
-            namespace: "kube-system".to_owned(),
-            name: name.to_owned(),
-        };
+        let pod = |name: &str| PodName { namespace: "kube-system".to_owned(), name: name.to_owned() };
         let sandboxes = Sandboxes {
             all: vec![
                 sandbox("own", "kube-system", "etcd-node-1", "file"),

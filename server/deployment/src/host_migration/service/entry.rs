@@ -40,20 +40,13 @@ impl Service {
     pub(crate) fn form_of_adoption(&self, is_in_place: bool) -> Form {
         let is_purged_with_package =
             is_within(&self.etcd_dir, Path::new(DEBIAN_DATA)) && Path::new(DEBIAN_PURGE_SCRIPT).exists();
-        if is_purged_with_package && !is_in_place {
-            Form::OwnUser
-        } else {
-            Form::InPlace
-        }
+        if is_purged_with_package && !is_in_place { Form::OwnUser } else { Form::InPlace }
     }
 
     /// Checks that Kelson can take the place of `etcd` in `form`, and returns the setup for that.
     pub(crate) fn check_entry(&self, etcd: Process, form: Form, findings: &mut Findings) -> Setup {
         if self.kelson.process().is_some() {
-            findings.problem(format!(
-                "both {}.service and kelson.service are running.",
-                self.etcd.name
-            ));
+            findings.problem(format!("both {}.service and kelson.service are running.", self.etcd.name));
         }
         self.check_directories_of(&self.etcd, etcd, &self.etcd_dir, findings);
         // The conversion renames these directories.
@@ -73,9 +66,7 @@ impl Service {
         let named_dir = Some(settings.data_dir()).filter(|path| is_same(path, &self.etcd_dir));
         let mut setup = Setup {
             form,
-            origin: named_dir
-                .or_else(|| etcd.open_data_dir())
-                .unwrap_or_else(|| self.etcd_dir.clone()),
+            origin: named_dir.or_else(|| etcd.open_data_dir()).unwrap_or_else(|| self.etcd_dir.clone()),
             read_files: used_files.named_for_etcd(&settings).cloned().collect(),
             used_files,
             copies: BTreeMap::new(),
@@ -113,10 +104,7 @@ impl Service {
         let account = kelson_account();
         for path in &setup.used_files.named {
             if !account.may("-r", path) {
-                findings.problem(format!(
-                    "the user kelson cannot read {}. {GRANT_ACCESS}",
-                    path.display()
-                ));
+                findings.problem(format!("the user kelson cannot read {}. {GRANT_ACCESS}", path.display()));
             }
             self.check_visible(path, findings);
         }
@@ -136,12 +124,7 @@ impl Service {
         let mut without_data = settings.clone();
         without_data.directory = self.kelson_dir.clone();
         without_data.set("data-dir", Some("/nonexistent"));
-        inspect(
-            &without_data,
-            &account,
-            |topic| SETTINGS_TOPICS.contains(&topic),
-            findings,
-        );
+        inspect(&without_data, &account, |topic| SETTINGS_TOPICS.contains(&topic), findings);
     }
 
     fn check_flattened(&self, etcd: Process, setup: &mut Setup, findings: &mut Findings) {
@@ -153,12 +136,7 @@ impl Service {
         }
         let mut without_data = setup.settings.clone();
         without_data.set("data-dir", Some("/nonexistent"));
-        let is_refused = inspect(
-            &without_data,
-            &account,
-            |topic| SETTINGS_TOPICS.contains(&topic),
-            findings,
-        );
+        let is_refused = inspect(&without_data, &account, |topic| SETTINGS_TOPICS.contains(&topic), findings);
         let settings = &mut setup.settings;
         if settings.is_on("force-new-cluster") {
             findings.problem("etcd runs with --force-new-cluster, so each start would remove the other members. Restart it without that setting.");
@@ -173,11 +151,7 @@ impl Service {
         settings.set("name", Some(&settings.name()));
         // A member that finds an empty directory, such as that of a missing disk, must not bootstrap.
         settings.set("initial-cluster-state", Some("existing"));
-        let data_dir = if setup.form == Form::InPlace {
-            &setup.origin
-        } else {
-            Path::new(DEFAULT_DATA_DIR)
-        };
+        let data_dir = if setup.form == Form::InPlace { &setup.origin } else { Path::new(DEFAULT_DATA_DIR) };
         self.set_directories(settings, data_dir);
         if setup.form == Form::OwnUser {
             plan_copies(setup, findings);
@@ -187,13 +161,7 @@ impl Service {
     fn set_directories(&self, settings: &mut ServerInvocation, data_dir: &Path) {
         settings.set("data-dir", Some(&data_dir.to_string_lossy()));
         settings.set("shadow-dir", None);
-        settings.set(
-            "wal-dir",
-            self.wal_dir
-                .as_ref()
-                .map(|path| path.to_string_lossy())
-                .as_deref(),
-        );
+        settings.set("wal-dir", self.wal_dir.as_ref().map(|path| path.to_string_lossy()).as_deref());
     }
 
     /// Checks that Kelson's unit can do what etcd's does.
@@ -202,11 +170,7 @@ impl Service {
         if self.etcd.property("DynamicUser") == "yes" {
             findings.problem(format!("{name}.service has DynamicUser=, so no other unit can run as its user. Give it a fixed user, and restart it."));
         }
-        if settings
-            .named_paths()
-            .iter()
-            .any(|path| path.starts_with("/run/credentials"))
-        {
+        if settings.named_paths().iter().any(|path| path.starts_with("/run/credentials")) {
             findings.problem(format!(
                 "etcd reads files that systemd gives only to {name}.service. Use the \
                  paths of the original files in etcd's settings, and restart etcd."
@@ -219,10 +183,7 @@ impl Service {
             ));
         }
         let unit_settings = unit_text::settings_in(&unit_text, "Service");
-        if unit_settings
-            .iter()
-            .any(|(setting, _)| ["ExecStartPre", "ExecStartPost"].contains(&&**setting))
-        {
+        if unit_settings.iter().any(|(setting, _)| ["ExecStartPre", "ExecStartPost"].contains(&&**setting)) {
             findings.warnings.push(format!(
                 "kelson.service does not run the ExecStartPre= and ExecStartPost= of {name}.service."
             ));
@@ -235,21 +196,14 @@ impl Service {
     /// Checks that the user `kelson` can write where `etcd` does, and gets only etcd's files.
     fn check_own_user(&self, etcd: Process, setup: &Setup, findings: &mut Findings) {
         let account = kelson_account();
-        let UsedFiles {
-            logs,
-            output_directories,
-            ..
-        } = &setup.used_files;
+        let UsedFiles { logs, output_directories, .. } = &setup.used_files;
         for path in logs.iter().filter(|path| !account.may("-w", path)) {
             findings.problem(format!(
                 "the user kelson cannot write to the log {}. {GRANT_ACCESS}",
                 path.display()
             ));
         }
-        for path in output_directories
-            .iter()
-            .filter(|path| !self.moves(path) && !account.may("-w", path))
-        {
+        for path in output_directories.iter().filter(|path| !self.moves(path) && !account.may("-w", path)) {
             findings.problem(format!(
                 "the user kelson cannot create files in {}. {GRANT_ACCESS}",
                 path.display()
@@ -260,16 +214,8 @@ impl Service {
         }
         // The migration gives these directories to the user kelson, with all that is in them. That root owns
         // a file says nothing about the program that uses it.
-        let own_uids: Vec<_> = etcd
-            .uid()
-            .into_iter()
-            .chain([account.uid])
-            .filter(|uid| *uid != 0)
-            .collect();
-        let separate_wal = self
-            .wal_dir
-            .iter()
-            .filter(|directory| !is_within(directory, &self.kelson_dir));
+        let own_uids: Vec<_> = etcd.uid().into_iter().chain([account.uid]).filter(|uid| *uid != 0).collect();
+        let separate_wal = self.wal_dir.iter().filter(|directory| !is_within(directory, &self.kelson_dir));
         let kelson_dir = self.kelson_dir.display();
         for directory in [&self.kelson_dir].into_iter().chain(separate_wal) {
             for path in self.foreign_paths(directory, &own_uids, &setup.settings) {
@@ -323,12 +269,7 @@ impl Service {
             if belongs_to_etcd || is_named(settings, &entry) {
                 continue;
             }
-            if !self
-                .wal_dir
-                .iter()
-                .chain([&self.etcd_dir])
-                .any(|own| is_within(own, &entry))
-            {
+            if !self.wal_dir.iter().chain([&self.etcd_dir]).any(|own| is_within(own, &entry)) {
                 foreign_paths.extend(first_foreign(&entry, own_uids));
             } else if !entry.is_symlink() {
                 foreign_paths.extend(self.foreign_paths(&entry, own_uids, settings));
@@ -361,10 +302,7 @@ fn kelson_account() -> Account {
 /// Returns the setting with which Kelson's own unit would hide `path`.
 fn hiding_setting(path: &Path) -> Option<&'static str> {
     let is_below = |directory| path.starts_with(directory) || paths::resolve(path).starts_with(directory);
-    HIDDEN
-        .into_iter()
-        .find(|(directory, _)| is_below(*directory))
-        .map(|(_, setting)| setting)
+    HIDDEN.into_iter().find(|(directory, _)| is_below(*directory)).map(|(_, setting)| setting)
 }
 
 /// Returns the first file at or below `path` that belongs to none of `own_uids`.
@@ -373,11 +311,7 @@ fn first_foreign(path: &Path, own_uids: &[u32]) -> Option<PathBuf> {
     if !own_uids.contains(&metadata.uid()) {
         return Some(path.to_owned());
     }
-    let entries = if metadata.is_dir() {
-        paths::entries(path)
-    } else {
-        Vec::new()
-    };
+    let entries = if metadata.is_dir() { paths::entries(path) } else { Vec::new() };
     entries.iter().find_map(|entry| first_foreign(entry, own_uids))
 }
 
@@ -394,17 +328,12 @@ fn plan_copies(setup: &mut Setup, findings: &mut Findings) {
         return;
     }
     let copy_of = |path: &Path| Path::new(COPIES).join(path.strip_prefix("/").unwrap_or(path));
-    setup.copies = originals
-        .iter()
-        .map(|path| (path.clone(), copy_of(path)))
-        .collect();
+    setup.copies = originals.iter().map(|path| (path.clone(), copy_of(path))).collect();
     for (_, value) in &mut setup.settings.variables {
         let replace = |part: &str| {
             let path = part.trim_end_matches([',', '=']);
             let copy = setup.copies.get(Path::new(path));
-            copy.map_or(part.to_owned(), |copy| {
-                format!("{}{}", copy.display(), &part[path.len()..])
-            })
+            copy.map_or(part.to_owned(), |copy| format!("{}{}", copy.display(), &part[path.len()..]))
         };
         *value = value.split_inclusive([',', '=']).map(replace).collect();
     }

@@ -19,21 +19,11 @@ use crate::setup::env_file;
 use kelson_member::config::urls::Url;
 
 /// The variables that matter only to a member's first start, or that name its directories.
-const UNCOMPARED: [&str; 4] = [
-    "ETCD_INITIAL_CLUSTER",
-    "ETCD_DATA_DIR",
-    "ETCD_WAL_DIR",
-    "ETCD_SHADOW_DIR",
-];
+const UNCOMPARED: [&str; 4] = ["ETCD_INITIAL_CLUSTER", "ETCD_DATA_DIR", "ETCD_WAL_DIR", "ETCD_SHADOW_DIR"];
 
 /// The settings of etcd on which the success of a rollback depends.
-const NEEDED: [&str; 5] = [
-    "data-dir",
-    "wal-dir",
-    "initial-advertise-peer-urls",
-    "listen-peer-urls",
-    "quota-backend-bytes",
-];
+const NEEDED: [&str; 5] =
+    ["data-dir", "wal-dir", "initial-advertise-peer-urls", "listen-peer-urls", "quota-backend-bytes"];
 
 impl Service {
     /// Checks that Kelson can stop, that `conversion` has what it needs, and that etcd could start.
@@ -47,12 +37,7 @@ impl Service {
         }
         self.check_dependents(&self.kelson, findings);
         self.check_paths_for_etcd(findings);
-        conversion.check(
-            &ServerInvocation::of_environment_file(),
-            &self.kelson_dir,
-            kelson,
-            findings,
-        );
+        conversion.check(&ServerInvocation::of_environment_file(), &self.kelson_dir, kelson, findings);
     }
 
     /// Checks that etcd has its program, and the files that it used before the migration.
@@ -116,9 +101,7 @@ impl Service {
             ));
         }
         if self.etcd.account().is_none() && self.etcd.property("DynamicUser") != "yes" {
-            findings.problem(format!(
-                "the user of {name}.service does not exist. Install etcd again."
-            ));
+            findings.problem(format!("the user of {name}.service does not exist. Install etcd again."));
         }
         check_writable(&[UNITS], findings);
         let unit_settings = UnitSettings::of(&self.etcd);
@@ -181,21 +164,16 @@ impl Service {
             let files = ["cert-file", "key-file", "trusted-ca-file"]
                 .into_iter()
                 .flat_map(|name| [name.to_owned(), format!("peer-{name}")]);
-            for path in files
-                .filter_map(|name| etcd_settings.path(&name))
-                .filter(|path| !account.may("-r", path))
+            for path in
+                files.filter_map(|name| etcd_settings.path(&name)).filter(|path| !account.may("-r", path))
             {
                 findings.problem(format!("etcd's user cannot read {}.", path.display()));
             }
         }
         if !unit_settings.is_complete {
-            let unknown = NEEDED
-                .into_iter()
-                .filter(|name| !is_known(name))
-                .map(|name| format!("--{name}"));
-            let unchecked: Vec<_> = unknown
-                .chain(["any settings that the wrapper adds".to_owned()])
-                .collect();
+            let unknown = NEEDED.into_iter().filter(|name| !is_known(name)).map(|name| format!("--{name}"));
+            let unchecked: Vec<_> =
+                unknown.chain(["any settings that the wrapper adds".to_owned()]).collect();
             return findings.warnings.push(format!(
                 "Not checked, because {name}.service starts etcd through a wrapper: {}. If etcd does not \
                  serve the converted data or rejects writes, Kelson starts again.",
@@ -213,11 +191,7 @@ impl Service {
             );
         };
         if let Ok(kelson_settings) = kelson_settings.flattened() {
-            let is_copy = |name: &str| {
-                kelson_settings
-                    .get(name)
-                    .is_some_and(|value| value.contains(COPIES))
-            };
+            let is_copy = |name: &str| kelson_settings.get(name).is_some_and(|value| value.contains(COPIES));
             let is_compared = |name: &&String| {
                 name.starts_with("ETCD_")
                     && !UNCOMPARED.iter().any(|start| name.starts_with(start))

@@ -9,12 +9,8 @@ use crate::host_migration::paths::{self, is_same, is_within};
 use crate::host_migration::process::{OpenFile, Process};
 
 /// The settings whose URLs may be Unix sockets.
-const LISTENERS: [&str; 4] = [
-    "listen-client-urls",
-    "listen-client-http-urls",
-    "listen-peer-urls",
-    "listen-metrics-urls",
-];
+const LISTENERS: [&str; 4] =
+    ["listen-client-urls", "listen-client-http-urls", "listen-peer-urls", "listen-metrics-urls"];
 
 /// The settings with files that only Kelson reads.
 const KELSONS_FILES: [&str; 2] = ["encryption-key-file", "auth-root-password-file"];
@@ -36,9 +32,7 @@ impl UsedFiles {
         named.retain(|path| path.is_file() && !service.moves(&paths::resolve(path)));
         let is_log = |process: Process, file: &OpenFile| {
             // systemd opens standard output and standard error.
-            let is_inherited = ["fd/1", "fd/2"]
-                .iter()
-                .any(|entry| is_same(&file.path, &process.path(entry)));
+            let is_inherited = ["fd/1", "fd/2"].iter().any(|entry| is_same(&file.path, &process.path(entry)));
             // With wrong directories, the WAL and its spare file would pass for logs.
             let name = paths::name_of(&file.path);
             let is_wal = name.ends_with(".wal") || ["0.tmp", "1.tmp"].contains(&name);
@@ -54,17 +48,11 @@ impl UsedFiles {
             .map(|file| file.path)
             .collect();
 
-        let lists = LISTENERS
-            .into_iter()
-            .filter_map(|name| settings.setting(name))
-            .collect::<Vec<_>>()
-            .join(",");
+        let lists =
+            LISTENERS.into_iter().filter_map(|name| settings.setting(name)).collect::<Vec<_>>().join(",");
         let socket_directory = |url: &str| {
             let (scheme, path) = url.trim().split_once("://")?;
-            Path::new(path)
-                .parent()
-                .filter(|_| scheme.starts_with("unix"))
-                .map(Path::to_owned)
+            Path::new(path).parent().filter(|_| scheme.starts_with("unix")).map(Path::to_owned)
         };
         let mut output_directories: BTreeSet<_> = lists.split(',').filter_map(socket_directory).collect();
         output_directories.extend(settings.setting("auto-backup-dir").map(PathBuf::from));
@@ -73,19 +61,13 @@ impl UsedFiles {
         if settings.is_on("enable-log-rotation") {
             output_directories.extend(logs.iter().filter_map(|log| log.parent()).map(Path::to_owned));
         }
-        Self {
-            named,
-            logs,
-            output_directories,
-        }
+        Self { named, logs, output_directories }
     }
 
     /// Returns those of the named files that etcd reads too.
     pub(super) fn named_for_etcd(&self, settings: &ServerInvocation) -> impl Iterator<Item = &PathBuf> {
         let kelsons_files = KELSONS_FILES.map(|name| settings.path(name));
-        self.named
-            .iter()
-            .filter(move |path| !kelsons_files.iter().flatten().any(|own| own == *path))
+        self.named.iter().filter(move |path| !kelsons_files.iter().flatten().any(|own| own == *path))
     }
 
     /// Returns the logs and the output directories.

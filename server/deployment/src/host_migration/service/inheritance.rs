@@ -75,10 +75,7 @@ pub(super) fn drop_in(name: &str, text: &str, directories: &[&Path]) -> String {
     let mut drop_in =
         format!("# Kelson runs with the user, the limits and the sandbox of {name}.service.\n[Unit]\n");
     for directory in directories {
-        drop_in += &format!(
-            "RequiresMountsFor={}\n",
-            quote(&directory.to_string_lossy()).replace('%', "%%")
-        );
+        drop_in += &format!("RequiresMountsFor={}\n", quote(&directory.to_string_lossy()).replace('%', "%%"));
     }
     let settings = settings_in(text, "Unit");
     let predecessors = settings
@@ -91,23 +88,17 @@ pub(super) fn drop_in(name: &str, text: &str, directories: &[&Path]) -> String {
         // A unit that etcd starts and waits for may put its keys in place. Once etcd is disabled, nothing
         // else would start that unit. It is only wanted, so that its restart does not stop the member.
         if ["Requires", "Wants", "BindsTo"].contains(&setting.as_str()) {
-            for unit in words
-                .clone()
-                .filter(|unit| predecessors.contains(unit) && !unit.ends_with(".mount"))
+            for unit in words.clone().filter(|unit| predecessors.contains(unit) && !unit.ends_with(".mount"))
             {
                 drop_in += &format!("Wants={}\n", expand(unit, name));
             }
         }
         let value = match setting.as_str() {
             "RequiresMountsFor" | "ConditionPathIsMountPoint" | "AssertPathIsMountPoint" => value.clone(),
-            "After" => words
-                .filter(|unit| *unit != "kelson.service")
-                .collect::<Vec<_>>()
-                .join(" "),
-            "Requires" | "Wants" | "BindsTo" => words
-                .filter(|unit| unit.ends_with(".mount"))
-                .collect::<Vec<_>>()
-                .join(" "),
+            "After" => words.filter(|unit| *unit != "kelson.service").collect::<Vec<_>>().join(" "),
+            "Requires" | "Wants" | "BindsTo" => {
+                words.filter(|unit| unit.ends_with(".mount")).collect::<Vec<_>>().join(" ")
+            }
             _ => continue,
         };
         if !value.is_empty() {
@@ -149,9 +140,7 @@ pub(super) fn has_call_filter(text: &str) -> bool {
 
 /// Whether `text` has the setting `name`, and does not reset it with an empty value afterwards.
 fn is_set(text: &str, name: &str) -> bool {
-    let last = settings_in(text, "Service")
-        .into_iter()
-        .rfind(|(setting, _)| setting == name);
+    let last = settings_in(text, "Service").into_iter().rfind(|(setting, _)| setting == name);
     last.is_some_and(|(_, value)| !value.is_empty())
 }
 
@@ -165,14 +154,8 @@ mod tests {
         let harmless = ["LimitNOFILE", "UMask", "StateDirectoryMode"];
         for (setting, _) in settings_in(UNIT, "Service") {
             let is_inherited = INHERITED.iter().any(|start| setting.starts_with(start));
-            let is_reset = DEFAULTS
-                .lines()
-                .any(|line| line.starts_with(&format!("{setting}=")));
-            assert_eq!(
-                is_reset,
-                is_inherited && !harmless.contains(&&*setting),
-                "{setting}"
-            );
+            let is_reset = DEFAULTS.lines().any(|line| line.starts_with(&format!("{setting}=")));
+            assert_eq!(is_reset, is_inherited && !harmless.contains(&&*setting), "{setting}");
         }
     }
 
@@ -189,15 +172,9 @@ mod tests {
         for families in ["AF_INET AF_INET6", "~AF_UNIX"] {
             let text = added(&format!("RestrictAddressFamilies={families}\n"));
             let lines: Vec<_> = text.lines().collect();
-            assert!(
-                lines[1].ends_with(families) && lines[2].contains(" AF_UNIX"),
-                "{text}"
-            );
+            assert!(lines[1].ends_with(families) && lines[2].contains(" AF_UNIX"), "{text}");
         }
-        assert_eq!(
-            added("SystemCallFilter=@basic-io\nSystemCallFilter=\n"),
-            "[Service]\n"
-        );
+        assert_eq!(added("SystemCallFilter=@basic-io\nSystemCallFilter=\n"), "[Service]\n");
     }
 
     #[test]

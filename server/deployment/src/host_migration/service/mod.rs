@@ -79,11 +79,7 @@ impl Service {
     pub(super) fn data_dir(&self) -> &Path {
         let is_at_etcds = self.etcd_dir.join("member").exists() || !paths::has_member(&self.kelson_dir);
         let is_kelsons = self.kelson_dir.join("member/identity").exists() && self.etcd.process().is_none();
-        if is_at_etcds && !is_kelsons {
-            &self.etcd_dir
-        } else {
-            &self.kelson_dir
-        }
+        if is_at_etcds && !is_kelsons { &self.etcd_dir } else { &self.kelson_dir }
     }
 
     /// Whether a migration has saved etcd's settings for Kelson.
@@ -206,20 +202,14 @@ impl Service {
     /// Checks that the directories are those of the running server, because stopping it for any others would
     /// only cause an outage. `directory` is the data directory of `unit`.
     fn check_directories_of(&self, unit: &Unit, process: Process, directory: &Path, findings: &mut Findings) {
-        let wal_dir = self
-            .wal_dir
-            .clone()
-            .unwrap_or_else(|| directory.join("member/wal"));
+        let wal_dir = self.wal_dir.clone().unwrap_or_else(|| directory.join("member/wal"));
         let name = &unit.name;
         if !process.has_open(&directory.join("member/snap/db")) {
             findings.problem(format!(
                 "the main process of {name}.service does not keep its data in {}.",
                 directory.display()
             ));
-        } else if !segments_in(&wal_dir)
-            .iter()
-            .any(|segment| process.has_open(segment))
-        {
+        } else if !segments_in(&wal_dir).iter().any(|segment| process.has_open(segment)) {
             findings.problem(format!(
                 "{name}.service does not keep its WAL in {}. Correct --wal-dir.",
                 wal_dir.display()
@@ -254,10 +244,8 @@ impl Service {
         let is_log = |path: &PathBuf| {
             paths::name_of(path).ends_with(".wal") || paths::name_of(path).starts_with("wal.")
         };
-        if let Some(directory) = self
-            .wal_dir
-            .as_ref()
-            .filter(|directory| !paths::entries(directory).iter().any(is_log))
+        if let Some(directory) =
+            self.wal_dir.as_ref().filter(|directory| !paths::entries(directory).iter().any(is_log))
         {
             findings.problem(format!("{} has no WAL. Correct --wal-dir.", directory.display()));
         }
@@ -315,9 +303,7 @@ fn segments_in(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns the member in `directory`, and the copies beside it.
 fn member_copies(directory: &Path) -> Vec<PathBuf> {
-    ["member", "shadow"]
-        .map(|stem| paths::copies_in(directory, stem))
-        .concat()
+    ["member", "shadow"].map(|stem| paths::copies_in(directory, stem)).concat()
 }
 
 /// Renames the member and the copies beside it. A leftover of the same name in `to` is kept, with a number.
@@ -335,9 +321,7 @@ fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
             .arg(to.join(paths::name_of(&path)));
         system::output(&mut command).with_context(context)?;
     }
-    fs::File::open(to)
-        .and_then(|directory| directory.sync_all())
-        .with_context(context)
+    fs::File::open(to).and_then(|directory| directory.sync_all()).with_context(context)
 }
 
 fn chown(words: &[&str], files: impl IntoIterator<Item = impl AsRef<OsStr>>) -> anyhow::Result<()> {

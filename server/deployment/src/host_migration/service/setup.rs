@@ -63,8 +63,7 @@ impl Setup {
     /// Makes Kelson's first start take the copy of a shadow, which is `name` in the data directory.
     pub(crate) fn use_shadow(&mut self, name: &str) {
         let directory = self.settings.data_dir().join(name);
-        self.settings
-            .set("shadow-dir", Some(&directory.to_string_lossy()));
+        self.settings.set("shadow-dir", Some(&directory.to_string_lossy()));
     }
 
     fn environment_file(&self) -> String {
@@ -84,10 +83,7 @@ pub(crate) fn replaced_settings() -> Option<String> {
     let is_lost = |flag: &&Flag| {
         flags::is_only_kelsons(flag.name) && flag.name != "shadow-dir" && former.setting(flag.name).is_some()
     };
-    let names: Vec<_> = flags::all()
-        .filter(is_lost)
-        .map(|flag| variable_of(flag.name))
-        .collect();
+    let names: Vec<_> = flags::all().filter(is_lost).map(|flag| variable_of(flag.name)).collect();
     (!names.is_empty()).then(|| {
         format!(
             "Kelson gets etcd's settings, and so loses its previous {}. Set those again afterwards.",
@@ -98,12 +94,9 @@ pub(crate) fn replaced_settings() -> Option<String> {
 
 /// Returns a warning if a package provides the binary, and has another release than this program.
 pub(crate) fn other_packaged_release() -> Option<String> {
-    let description = run(PACKAGED_BINARY, &["--version"])
-        .ok()
-        .filter(|_| !Path::new(LOCAL_BINARY).exists())?;
-    let line = description
-        .lines()
-        .find(|line| line.starts_with("Kelson Version: "))?;
+    let description =
+        run(PACKAGED_BINARY, &["--version"]).ok().filter(|_| !Path::new(LOCAL_BINARY).exists())?;
+    let line = description.lines().find(|line| line.starts_with("Kelson Version: "))?;
     (!usage::version().lines().any(|own| own == line))
         .then(|| format!("The package's {PACKAGED_BINARY} stays in use, and is another release ({line})."))
 }
@@ -137,18 +130,9 @@ impl Service {
         }
         if form != Form::InPlace && Account::named(KELSON, &[]).is_none() {
             run("getent", &["group", KELSON]).or_else(|_| run("groupadd", &["--system", KELSON]))?;
-            let account = [
-                "--home-dir",
-                DEFAULT_DATA_DIR,
-                "--no-create-home",
-                "--shell",
-                "/usr/sbin/nologin",
-                KELSON,
-            ];
-            run(
-                "useradd",
-                &[&["--system", "--gid", KELSON], &account[..]].concat(),
-            )?;
+            let account =
+                ["--home-dir", DEFAULT_DATA_DIR, "--no-create-home", "--shell", "/usr/sbin/nologin", KELSON];
+            run("useradd", &[&["--system", "--gid", KELSON], &account[..]].concat())?;
         }
         if !self.kelson.is_loaded() {
             system::write_file(Path::new(UNITS).join("kelson.service"), 0o644, UNIT)?;
@@ -162,12 +146,7 @@ impl Service {
         if fs::read(ENVIRONMENT_FILE).is_ok_and(|former| former != settings.as_bytes()) {
             run(
                 "cp",
-                &[
-                    "--preserve",
-                    "--backup=numbered",
-                    ENVIRONMENT_FILE,
-                    &format!("{ENVIRONMENT_FILE}.old"),
-                ],
+                &["--preserve", "--backup=numbered", ENVIRONMENT_FILE, &format!("{ENVIRONMENT_FILE}.old")],
             )?;
         }
         system::write_file(ENVIRONMENT_FILE, 0o600, settings)?;
@@ -184,19 +163,9 @@ impl Service {
             0o644,
             self.user_drop_in(setup.form),
         )?;
-        let read_files = setup
-            .read_files
-            .iter()
-            .map(|path| format!("r {}\n", path.display()));
-        let written_files = setup
-            .used_files
-            .written()
-            .map(|path| format!("w {}\n", path.display()));
-        system::write_file(
-            FILES_FILE,
-            0o644,
-            read_files.chain(written_files).collect::<String>(),
-        )?;
+        let read_files = setup.read_files.iter().map(|path| format!("r {}\n", path.display()));
+        let written_files = setup.used_files.written().map(|path| format!("w {}\n", path.display()));
+        system::write_file(FILES_FILE, 0o644, read_files.chain(written_files).collect::<String>())?;
         // This comes last, because it shows that the settings are saved.
         system::write_file(
             self.kelson.drop_in(DROP_IN),
@@ -229,11 +198,8 @@ impl Service {
 
     fn drop_in(&self, setup: &Setup) -> String {
         if setup.form == Form::InPlace {
-            let directories: Vec<_> = [&self.etcd_dir]
-                .into_iter()
-                .chain(&self.wal_dir)
-                .map(PathBuf::as_path)
-                .collect();
+            let directories: Vec<_> =
+                [&self.etcd_dir].into_iter().chain(&self.wal_dir).map(PathBuf::as_path).collect();
             return inheritance::drop_in(&self.etcd.name, &unit_text::text_of(&self.etcd), &directories);
         }
         let mut text = String::new();
@@ -243,22 +209,11 @@ impl Service {
         }
         // The unit makes all other paths read-only. It gets a log's whole directory, since the file itself
         // may be replaced.
-        let UsedFiles {
-            logs,
-            output_directories,
-            ..
-        } = &setup.used_files;
-        let optional_paths = logs
-            .iter()
-            .filter_map(|log| log.parent())
-            .chain(output_directories.iter().map(PathBuf::as_path));
-        let mut writable_paths = vec![
-            self.wal_dir
-                .as_ref()
-                .unwrap_or(&self.kelson_dir)
-                .display()
-                .to_string(),
-        ];
+        let UsedFiles { logs, output_directories, .. } = &setup.used_files;
+        let optional_paths =
+            logs.iter().filter_map(|log| log.parent()).chain(output_directories.iter().map(PathBuf::as_path));
+        let mut writable_paths =
+            vec![self.wal_dir.as_ref().unwrap_or(&self.kelson_dir).display().to_string()];
         writable_paths.extend(optional_paths.map(|path| format!("-{}", path.display())));
         text += "[Service]\n";
         for path in writable_paths {

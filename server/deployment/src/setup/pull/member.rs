@@ -34,10 +34,7 @@ pub(super) fn plan(
     members_before_pull: &BTreeMap<String, Source>,
     machines: &[Installation],
 ) -> anyhow::Result<Option<String>> {
-    let base = machine
-        .map(|machine| &machine.source)
-        .or(former)
-        .expect("the caller has one of both");
+    let base = machine.map(|machine| &machine.source).or(former).expect("the caller has one of both");
     let mut files = base.files.clone();
     files.remove(clients::FILE);
     let mut log = base.log.clone();
@@ -59,11 +56,7 @@ pub(super) fn plan(
                 .log
                 .only(|change| !change.is_of_one_member() && !change.has_subject_of(ANY_ROTATION)),
         );
-        files.extend(
-            other
-                .file(CLUSTER_ID_FILE)
-                .map(|id| (CLUSTER_ID_FILE.to_owned(), id.to_vec())),
-        );
+        files.extend(other.file(CLUSTER_ID_FILE).map(|id| (CLUSTER_ID_FILE.to_owned(), id.to_vec())));
     }
     // With `new`, this directory could bootstrap an empty cluster after the loss of all disks.
     if machines.iter().any(|machine| machine.cluster_id.is_some()) {
@@ -107,11 +100,7 @@ fn keep_usable_tls_files(files: &mut Files, base: &Source, former: &Source) -> V
             kept_files.extend(pair);
         }
     }
-    files.extend(
-        kept_files
-            .iter()
-            .filter_map(|file| Some((file.clone(), former.files.get(file)?.clone()))),
-    );
+    files.extend(kept_files.iter().filter_map(|file| Some((file.clone(), former.files.get(file)?.clone()))));
     damaged_files
 }
 
@@ -122,10 +111,8 @@ fn follow_other_members(
     members_before_pull: &BTreeMap<String, Source>,
     machines: &[Installation],
 ) -> anyhow::Result<()> {
-    let mut current_machines: Vec<_> = machines
-        .iter()
-        .filter(|machine| machine.cluster_id.is_some())
-        .collect();
+    let mut current_machines: Vec<_> =
+        machines.iter().filter(|machine| machine.cluster_id.is_some()).collect();
     // A machine without data updates its own member's files too, after which no later pull sees the change.
     if current_machines.is_empty() {
         current_machines.extend(machines.iter().filter(|machine| {
@@ -154,9 +141,7 @@ fn follow_other_members(
         }
     }
     for (file, contents) in &after.files {
-        let all_agree = current_machines
-            .iter()
-            .all(|machine| machine.file(file) == Some(contents));
+        let all_agree = current_machines.iter().all(|machine| machine.file(file) == Some(contents));
         let is_shared =
             !OWN_FILES.contains(&file.as_str()) && ![MEMBER_SETTINGS, clients::FILE].contains(&file.as_str());
         if all_agree && is_shared && files.get(file) == before.files.get(file) {
@@ -181,18 +166,11 @@ fn take_missed_changes(
                 set_variable(
                     files,
                     variable,
-                    settings::variables_in(&source.files)
-                        .get(variable)
-                        .map(String::as_str),
+                    settings::variables_in(&source.files).get(variable).map(String::as_str),
                 )?;
             }
             (Change::Replaced { file }, Some(source)) => {
-                files.extend(
-                    source
-                        .files
-                        .get(file)
-                        .map(|contents| (file.to_owned(), contents.clone())),
-                );
+                files.extend(source.files.get(file).map(|contents| (file.to_owned(), contents.clone())));
             }
             // The machine has lost the file, and the directory's may be the one that was replaced.
             (Change::Replaced { file }, None) if !files.contains_key(file) => {
@@ -215,26 +193,14 @@ fn keep_undelivered_certificates(
     former: &Source,
     machines: &[Installation],
 ) -> Log {
-    let undelivered = former
-        .log
-        .without(&base.log)
-        .only(|change| change != Change::Derived);
-    let has_every_stage = machines.iter().all(|machine| {
-        machine
-            .source
-            .lines_about(ANY_ROTATION)
-            .without(&former.log)
-            .is_empty()
-    });
+    let undelivered = former.log.without(&base.log).only(|change| change != Change::Derived);
+    let has_every_stage = machines
+        .iter()
+        .all(|machine| machine.source.lines_about(ANY_ROTATION).without(&former.log).is_empty());
     let is_rotation = |change: Change<'_>| change.has_subject_of(ANY_ROTATION);
     if has_every_stage && undelivered.changes().any(is_rotation) {
         for file in OWN_FILES.iter().chain(&BUNDLES) {
-            files.extend(
-                former
-                    .files
-                    .get(*file)
-                    .map(|contents| ((*file).to_owned(), contents.clone())),
-            );
+            files.extend(former.files.get(*file).map(|contents| ((*file).to_owned(), contents.clone())));
         }
         return undelivered;
     }
@@ -262,19 +228,14 @@ fn take_newest_bundles(files: &mut Files, log: &mut Log, machines: &[Installatio
     if !missed_stages.is_empty() {
         log.merge(&missed_stages);
         files.extend(
-            BUNDLES
-                .iter()
-                .filter_map(|file| Some(((*file).to_owned(), furthest.files.get(*file)?.clone()))),
+            BUNDLES.iter().filter_map(|file| Some(((*file).to_owned(), furthest.files.get(*file)?.clone()))),
         );
     }
 }
 
 /// Puts the newest data key in front of the member's keys, and keeps every key that the member's copies have.
 fn merge_data_keys(files: &mut Files, base: &Source, former: Option<&Source>, machines: &[Installation]) {
-    let path = base
-        .settings
-        .get("ETCD_ENCRYPTION_KEY_FILE")
-        .and_then(|path| delivered_path(Path::new(path)));
+    let path = base.settings.get("ETCD_ENCRYPTION_KEY_FILE").and_then(|path| delivered_path(Path::new(path)));
     let Some((path, keys)) = path.and_then(|path| Some((path.clone(), files.get_mut(&path)?))) else {
         return;
     };
@@ -292,18 +253,12 @@ fn merge_data_keys(files: &mut Files, base: &Source, former: Option<&Source>, ma
 /// Plans [`UNIT_SETTINGS`]: those settings of the machine `installed` that its files alone do not give.
 fn plan_unit_settings(directory: &mut Directory, name: &str, installed: &Source) {
     let variables = settings::variables_in(&installed.files);
-    let alone = Sources {
-        variables: &variables,
-        files: &installed.files,
-        unit: &Unit::default(),
-    }
-    .flattened();
+    let alone =
+        Sources { variables: &variables, files: &installed.files, unit: &Unit::default() }.flattened();
     let outside_names: BTreeSet<_> = env_file::changed_names(&alone, &installed.settings).collect();
     let mut text = String::new();
-    for (variable, value) in installed
-        .settings
-        .iter()
-        .filter(|(variable, _)| outside_names.contains(variable))
+    for (variable, value) in
+        installed.settings.iter().filter(|(variable, _)| outside_names.contains(variable))
     {
         // The machine keeps the value that an environment file cannot hold.
         if let Ok(value) = env_file::quoted(variable, value) {
@@ -320,12 +275,9 @@ fn plan_unit_settings(directory: &mut Directory, name: &str, installed: &Source)
 fn set_variable(files: &mut Files, name: &str, value: Option<&str>) -> anyhow::Result<()> {
     if settings::variables_in(files).get(name).map(String::as_str) != value {
         let contents = files.entry(MEMBER_SETTINGS.to_owned()).or_default();
-        *contents = environment::with_setting(
-            &String::from_utf8_lossy(contents),
-            name,
-            value.unwrap_or_default(),
-        )?
-        .into();
+        *contents =
+            environment::with_setting(&String::from_utf8_lossy(contents), name, value.unwrap_or_default())?
+                .into();
     }
     Ok(())
 }

@@ -71,20 +71,11 @@ pub(crate) fn plan(
     let machine_of = |name: &str| machines.iter().find(|machine| machine.is_of(name, &roster[name]));
     let mut members_without_files = Vec::new();
     for (name, peer_url) in &roster {
-        let former = members_before_pull
-            .get(name)
-            .filter(|former| former.peer_url() == *peer_url);
+        let former = members_before_pull.get(name).filter(|former| former.peer_url() == *peer_url);
         match (machine_of(name), former) {
             (None, None) => members_without_files.push(name),
             (machine, former) => {
-                notes.extend(member::plan(
-                    directory,
-                    name,
-                    machine,
-                    former,
-                    &members_before_pull,
-                    machines,
-                )?);
+                notes.extend(member::plan(directory, name, machine, former, &members_before_pull, machines)?);
             }
         }
     }
@@ -102,9 +93,7 @@ pub(crate) fn plan(
         ));
     }
     trust::plan_revocations(directory, machines, &members_before_pull, &mut notes)?;
-    let addresses = roster
-        .keys()
-        .filter_map(|name| Some((name.clone(), machine_of(name)?.address.clone())));
+    let addresses = roster.keys().filter_map(|name| Some((name.clone(), machine_of(name)?.address.clone())));
     workstation::plan(directory, &addresses.collect(), login, &backup, &mut notes)?;
     notes.extend(replaced_values(directory, &members_before_pull)?);
     if machines.iter().all(|machine| machine.cluster_id.is_none()) {
@@ -114,12 +103,7 @@ pub(crate) fn plan(
         );
     }
     let changed_paths = directory.back_up_replaced(&backup)?;
-    Ok(Update {
-        changed_paths,
-        replaces_files: !directory.is_missing(&backup),
-        backup,
-        notes,
-    })
+    Ok(Update { changed_paths, replaces_files: !directory.is_missing(&backup), backup, notes })
 }
 
 /// Names the settings whose values the directory loses, because any of them may be an undelivered edit.
@@ -154,11 +138,7 @@ fn derive(directory: &mut Directory, name: &str, peer_url: &str, is_replica: boo
     let model = directory.members()?.into_iter().next();
     let model = model.context("no host has the settings of a current member")?;
     let url = Url::parse(peer_url).map_err(anyhow::Error::msg)?;
-    members::derive(
-        directory,
-        &MemberAddress::parse(&format!("{name}={}", url.host()))?,
-        &model,
-    )?;
+    members::derive(directory, &MemberAddress::parse(&format!("{name}={}", url.host()))?, &model)?;
     environment::set(directory, name, PEER_URLS, peer_url)?;
     if is_replica {
         environment::set(directory, name, "ETCD_REPLICA", "true")?;

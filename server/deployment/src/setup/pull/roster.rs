@@ -67,18 +67,13 @@ pub(super) fn of(
 fn enter_listed(roster: &mut Roster, listing: Option<&Listing>, machines: &[Installation]) {
     for (name, listed_url) in listing.iter().flat_map(|listing| &listing.members) {
         // During `recover` at new addresses, the machine has the new one before the cluster lists it.
-        let mut own_machines = machines
-            .iter()
-            .filter(|machine| machine.name() == name && machine.cluster_id.is_some());
+        let mut own_machines =
+            machines.iter().filter(|machine| machine.name() == name && machine.cluster_id.is_some());
         let machine = own_machines
             .clone()
             .find(|machine| machine.is_of(name, listed_url))
             .or_else(|| own_machines.next());
-        enter(
-            roster,
-            name,
-            &machine.map_or_else(|| listed_url.clone(), Installation::peer_url),
-        );
+        enter(roster, name, &machine.map_or_else(|| listed_url.clone(), Installation::peer_url));
     }
 }
 
@@ -103,9 +98,5 @@ fn usual_list(machines: &[Installation]) -> BTreeMap<&str, &str> {
         *with_data += usize::from(machine.cluster_id.is_some());
         *all += 1;
     }
-    votes
-        .into_iter()
-        .max_by_key(|(_, count)| *count)
-        .map(|(list, _)| list)
-        .unwrap_or_default()
+    votes.into_iter().max_by_key(|(_, count)| *count).map(|(list, _)| list).unwrap_or_default()
 }

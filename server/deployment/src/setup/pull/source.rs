@@ -23,11 +23,7 @@ pub(super) struct Source {
 
 impl Source {
     fn new(files: Files, unit: &Unit) -> Self {
-        let sources = Sources {
-            variables: &settings::variables_in(&files),
-            files: &files,
-            unit,
-        };
+        let sources = Sources { variables: &settings::variables_in(&files), files: &files, unit };
         Self {
             settings: sources.flattened(),
             log: Log::parse(files.get(trust_log::FILE).map_or(&[], Vec::as_slice)),
@@ -37,10 +33,7 @@ impl Source {
 
     /// Reads the subdirectory of the member `name`.
     pub(super) fn read(directory: &Directory, name: &str) -> anyhow::Result<Self> {
-        Ok(Self::new(
-            settings::read_files(directory, name)?,
-            &Unit::read(directory, name)?,
-        ))
+        Ok(Self::new(settings::read_files(directory, name)?, &Unit::read(directory, name)?))
     }
 
     /// Returns the member's first peer URL.
@@ -68,19 +61,12 @@ pub(crate) struct Installation {
 impl Installation {
     /// `files` are those below `/etc/kelson`.
     pub(crate) fn new(address: String, cluster_id: Option<String>, files: Files, unit: &Unit) -> Self {
-        Self {
-            address,
-            cluster_id,
-            source: Source::new(files, unit),
-        }
+        Self { address, cluster_id, source: Source::new(files, unit) }
     }
 
     /// Returns the name of the machine's member.
     pub(crate) fn name(&self) -> &str {
-        self.source
-            .settings
-            .get("ETCD_NAME")
-            .map_or("default", String::as_str)
+        self.source.settings.get("ETCD_NAME").map_or("default", String::as_str)
     }
 
     pub(crate) fn peer_url(&self) -> String {
@@ -101,9 +87,7 @@ impl Installation {
             Change::Member { name, .. } => Some((name, log.last_place_of(name)??)),
             _ => None,
         });
-        environment::listed_peers(&self.source.settings)
-            .chain(logged)
-            .collect()
+        environment::listed_peers(&self.source.settings).chain(logged).collect()
     }
 
     pub(crate) fn token(&self) -> Option<&str> {
@@ -137,13 +121,10 @@ pub(super) fn newest<'a>(
 ) -> Option<&'a Source> {
     let sources = || machines.iter().map(|machine| &machine.source);
     let is_ahead = |former: &&Source| {
-        let undelivered = sources().fold(former.lines_about(subject), |lines, source| {
-            lines.without(&source.log)
-        });
+        let undelivered =
+            sources().fold(former.lines_about(subject), |lines, source| lines.without(&source.log));
         !undelivered.is_empty()
     };
     let most_changed = sources().max_by_key(|source| source.lines_about(subject).len());
-    former
-        .filter(is_ahead)
-        .or(most_changed.filter(|source| !source.lines_about(subject).is_empty()))
+    former.filter(is_ahead).or(most_changed.filter(|source| !source.lines_about(subject).is_empty()))
 }

@@ -33,16 +33,11 @@ pub(super) fn plan(
         let mut variables = settings::variables_in(&files);
         variables.retain(|name, _| !locates_member(name) && !NOT_INHERITED.contains(&name.as_str()));
         variables.extend(
-            IDENTITY
-                .iter()
-                .filter_map(|name| Some(((*name).to_owned(), flattened.get(*name)?.clone()))),
+            IDENTITY.iter().filter_map(|name| Some(((*name).to_owned(), flattened.get(*name)?.clone()))),
         );
         variables.insert(INITIAL_CLUSTER.to_owned(), initial_cluster.clone());
         let own_variables = settings::variables_in(&settings::read_files(directory, name)?);
-        for (variable, value) in variables
-            .iter()
-            .filter(|(name, _)| !own_variables.contains_key(*name))
-        {
+        for (variable, value) in variables.iter().filter(|(name, _)| !own_variables.contains_key(*name)) {
             environment::set(directory, name, variable, value)?;
         }
         for (file, contents) in files {

@@ -32,11 +32,8 @@ impl Copy {
 
     fn duplicate(&self) -> Self {
         let copy = Self::empty();
-        let status = std::process::Command::new("cp")
-            .arg("-R")
-            .arg(self.path().join("."))
-            .arg(copy.path())
-            .status();
+        let status =
+            std::process::Command::new("cp").arg("-R").arg(self.path().join(".")).arg(copy.path()).status();
         assert!(status.unwrap().success());
         copy
     }
@@ -46,9 +43,7 @@ impl Copy {
     }
 
     fn open(&self) -> Directory {
-        Directory::empty(self.path())
-            .or_else(|_| Directory::open(self.path()))
-            .unwrap()
+        Directory::empty(self.path()).or_else(|_| Directory::open(self.path())).unwrap()
     }
 
     fn read(&self, file: &str) -> Vec<u8> {
@@ -89,21 +84,14 @@ impl Copy {
     }
 
     fn setting(&self, member: &str, variable: &str) -> Option<String> {
-        settings::of_member(&self.open(), member)
-            .unwrap()
-            .remove(variable)
+        settings::of_member(&self.open(), member).unwrap().remove(variable)
     }
 
     /// Returns the machine of the member `mN`, after an `apply` from this directory.
     fn machine(&self, number: usize) -> Installation {
         let mut files = settings::read_files(&self.open(), &format!("m{number}")).unwrap();
         files.insert(clients::FILE.to_owned(), self.read(clients::FILE));
-        Installation::new(
-            format!("10.0.0.{number}"),
-            Some("c".to_owned()),
-            files,
-            &Unit::default(),
-        )
+        Installation::new(format!("10.0.0.{number}"), Some("c".to_owned()), files, &Unit::default())
     }
 
     /// Pulls from `machines`, and checks that a second pull changes nothing.
@@ -149,9 +137,7 @@ fn an_old_copy_gets_every_change_although_one_machine_has_missed_them_and_anothe
     let new_key = secrets::new_data_key().unwrap();
     current.change(|directory| {
         for member in directory.members().unwrap() {
-            directory
-                .prepend(&format!("{member}/data.keys"), &new_key)
-                .unwrap();
+            directory.prepend(&format!("{member}/data.keys"), &new_key).unwrap();
         }
     });
     let old_settings = old.read("m1/kelson.env");
@@ -159,39 +145,16 @@ fn an_old_copy_gets_every_change_although_one_machine_has_missed_them_and_anothe
 
     assert_eq!(old.open().members().unwrap(), ["m1", "m2", "m3", "m4"]);
     for member in ["m1", "m2", "m3", "m4"] {
-        assert_eq!(
-            old.setting(member, "ETCD_LOG_LEVEL").as_deref(),
-            Some("warn"),
-            "{member}"
-        );
-        assert_eq!(
-            old.setting(member, "ETCD_ARCHIVE_URL").as_deref(),
-            Some("file:///archive"),
-            "{member}"
-        );
-        assert_eq!(
-            old.read(&format!("{member}/data.keys")),
-            current.read("m1/data.keys"),
-            "{member}"
-        );
-        assert_eq!(
-            old.read(&format!("{member}/client-ca.crl")),
-            current.read("client-ca.crl"),
-            "{member}"
-        );
+        assert_eq!(old.setting(member, "ETCD_LOG_LEVEL").as_deref(), Some("warn"), "{member}");
+        assert_eq!(old.setting(member, "ETCD_ARCHIVE_URL").as_deref(), Some("file:///archive"), "{member}");
+        assert_eq!(old.read(&format!("{member}/data.keys")), current.read("m1/data.keys"), "{member}");
+        assert_eq!(old.read(&format!("{member}/client-ca.crl")), current.read("client-ca.crl"), "{member}");
     }
     assert!(old.is_revoked(&app));
     assert_eq!(old.read("m1/server.crt"), current.read("m1/server.crt"));
     assert_eq!(old.read(".pulled/1/m1/kelson.env"), old_settings);
     assert_eq!(ClusterEnv::read(&old.open()).unwrap().endpoints.len(), 4);
-    assert!(
-        update
-            .notes
-            .iter()
-            .any(|note| note.contains("CANNOT be restored")),
-        "{:?}",
-        update.notes
-    );
+    assert!(update.notes.iter().any(|note| note.contains("CANNOT be restored")), "{:?}", update.notes);
 }
 
 #[test]
@@ -213,10 +176,7 @@ fn an_edit_that_is_replaced_is_named() {
     let machines = [1, 2, 3].map(|number| copy.machine(number));
     copy.edit("ETCD_LOG_LEVEL", "warn");
     let notes = copy.pull(&machines).notes.concat();
-    assert!(
-        notes.contains("values of ETCD_LOG_LEVEL. If you edited"),
-        "{notes}"
-    );
+    assert!(notes.contains("values of ETCD_LOG_LEVEL. If you edited"), "{notes}");
 }
 
 #[test]
@@ -238,10 +198,7 @@ fn a_lost_member_gets_a_change_that_no_log_has() {
     old.change(|directory| environment::set(directory, "m3", "ETCD_LEADER_PRIORITY", "5").unwrap());
     current.edit("ETCD_ARCHIVE_URL", "file:///archive");
     old.pull(&[current.machine(1), current.machine(2)]);
-    assert_eq!(
-        old.setting("m3", "ETCD_ARCHIVE_URL").as_deref(),
-        Some("file:///archive")
-    );
+    assert_eq!(old.setting("m3", "ETCD_ARCHIVE_URL").as_deref(), Some("file:///archive"));
     assert_eq!(old.setting("m3", "ETCD_LEADER_PRIORITY").as_deref(), Some("5"));
 }
 
@@ -274,10 +231,7 @@ fn a_removed_member_leaves_although_its_machine_still_lists_it() {
     current.change(|directory| members::remove(directory, "m3").unwrap());
     old.pull(&[removed_machine, current.machine(1), current.machine(2)]);
     assert_eq!(old.open().members().unwrap(), ["m1", "m2"]);
-    assert_eq!(
-        old.read(".removed/m3.1/peer.key"),
-        current.read(".removed/m3.1/peer.key")
-    );
+    assert_eq!(old.read(".removed/m3.1/peer.key"), current.read(".removed/m3.1/peer.key"));
 }
 
 #[test]
@@ -298,10 +252,7 @@ fn a_directory_without_the_keys_of_the_cas_says_so_and_can_replace_them() {
     for copy in [Copy::empty(), old] {
         let update = copy.pull(&[current.machine(1), current.machine(2)]);
         assert!(
-            update
-                .notes
-                .iter()
-                .any(|note| note.contains("is missing peer-ca.key and client-ca.key")),
+            update.notes.iter().any(|note| note.contains("is missing peer-ca.key and client-ca.key")),
             "{:?}",
             update.notes
         );
@@ -309,11 +260,7 @@ fn a_directory_without_the_keys_of_the_cas_says_so_and_can_replace_them() {
         rotate(&copy, Stage::Servers);
         let bundle = Certificate::all_in(&copy.read("m1/client-ca.crt"));
         assert!(bundle.len() == 2 && bundle[1] == Certificate::all_in(&current.read("client-ca.crt"))[0]);
-        assert!(
-            Certificate::first_in(&copy.read("m1/server.crt"))
-                .unwrap()
-                .names_issuer(&bundle[0])
-        );
+        assert!(Certificate::first_in(&copy.read("m1/server.crt")).unwrap().names_issuer(&bundle[0]));
     }
 }
 
@@ -347,11 +294,7 @@ fn a_member_that_was_not_read_keeps_the_clusters_server_names_when_it_moves() {
     move_m3(&current, "m3=10.0.0.4");
     old.pull(&[current.machine(1)]);
     move_m3(&old, "m3=10.0.0.14");
-    assert!(
-        Certificate::first_in(&old.read("m3/server.crt"))
-            .unwrap()
-            .is_valid_for("lb.example.com")
-    );
+    assert!(Certificate::first_in(&old.read("m3/server.crt")).unwrap().is_valid_for("lb.example.com"));
 }
 
 #[test]

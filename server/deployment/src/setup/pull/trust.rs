@@ -28,18 +28,11 @@ pub(super) fn plan_authorities(
         // A bundle at the top can have further CAs, so it stays unless those of the members change.
         let is_needed =
             |copy: &String| directory.is_planned(copy) || (directory.has(copy) && !directory.has(file));
-        if let Some(copy) = members
-            .iter()
-            .map(|member| format!("{member}/{file}"))
-            .find(is_needed)
-        {
+        if let Some(copy) = members.iter().map(|member| format!("{member}/{file}")).find(is_needed) {
             directory.put(file, directory.read(&copy)?);
         }
     }
-    for copy in members
-        .iter()
-        .map(|member| format!("{member}/{}", data_keys::FILE))
-    {
+    for copy in members.iter().map(|member| format!("{member}/{}", data_keys::FILE)) {
         if let Some(keys) = directory.read_if_present(&copy)? {
             let known_keys = directory.read_if_present(data_keys::FILE)?.unwrap_or_default();
             directory.put(data_keys::FILE, data_keys::merged(&keys, &known_keys));
@@ -51,14 +44,10 @@ pub(super) fn plan_authorities(
         if has_new_bundle && directory.has(&key) && Authority::read_even_if_expired(directory, stem).is_err()
         {
             directory.relocate_file(&key, &format!("{backup}/{key}"))?;
-            notes.push(format!(
-                "The CA of {key} was replaced, so that key moves to {backup}."
-            ));
+            notes.push(format!("The CA of {key} was replaced, so that key moves to {backup}."));
         }
     }
-    let stages = machines
-        .iter()
-        .map(|machine| machine.source.lines_about(ANY_ROTATION));
+    let stages = machines.iter().map(|machine| machine.source.lines_about(ANY_ROTATION));
     Rotation::follow(directory, &stages.max_by_key(Log::len).unwrap_or_default())
 }
 
@@ -68,11 +57,8 @@ pub(super) fn plan_unread_member(directory: &mut Directory, name: &str, backup: 
     for (ca, kind) in [(PEER_CA, "peer"), (CLIENT_CA, "server")] {
         let bundle = Certificate::read_any(directory, &format!("{name}/{ca}.crt"))?;
         let chain = Certificate::read_any(directory, &format!("{name}/{kind}.crt"))?;
-        let is_replaced = |leaf: &Certificate| {
-            bundle
-                .iter()
-                .all(|ca| ca.is_kelsons_ca() && !leaf.names_issuer(ca))
-        };
+        let is_replaced =
+            |leaf: &Certificate| bundle.iter().all(|ca| ca.is_kelsons_ca() && !leaf.names_issuer(ca));
         if !bundle.is_empty() && chain.first().is_some_and(is_replaced) {
             for file in ["key", "crt"].map(|end| format!("{name}/{kind}.{end}")) {
                 if directory.has(&file) {
@@ -82,10 +68,9 @@ pub(super) fn plan_unread_member(directory: &mut Directory, name: &str, backup: 
         }
     }
     let path = format!("{name}/server.crt");
-    if let ([leaf], Ok(authority)) = (
-        &Certificate::read_any(directory, &path)?[..],
-        Authority::read(directory, CLIENT_CA),
-    ) {
+    if let ([leaf], Ok(authority)) =
+        (&Certificate::read_any(directory, &path)?[..], Authority::read(directory, CLIENT_CA))
+    {
         let mut others = directory.members()?;
         others.retain(|other| other != name);
         let mut missing_names = server_names::shared_by(directory, &others)?;
@@ -106,14 +91,10 @@ pub(super) fn plan_revocations(
 ) -> anyhow::Result<()> {
     plan_list(directory, machines, members_before_pull, notes)?;
     revocation::restore_logged(directory)?;
-    let known = directory
-        .read_if_present(clients::FILE)?
-        .and_then(|contents| Issued::parse(&contents));
+    let known = directory.read_if_present(clients::FILE)?.and_then(|contents| Issued::parse(&contents));
     let mut installed = Issued::default();
-    let records: Vec<_> = machines
-        .iter()
-        .filter_map(|machine| Issued::parse(machine.file(clients::FILE)?))
-        .collect();
+    let records: Vec<_> =
+        machines.iter().filter_map(|machine| Issued::parse(machine.file(clients::FILE)?)).collect();
     records.iter().for_each(|record| installed.merge(record));
     if records.is_empty() {
         return Ok(());
@@ -133,10 +114,7 @@ fn plan_list(
     members_before_pull: &BTreeMap<String, Source>,
     notes: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let sources = machines
-        .iter()
-        .map(|machine| &machine.source)
-        .chain(members_before_pull.values());
+    let sources = machines.iter().map(|machine| &machine.source).chain(members_before_pull.values());
     let mut lists: Vec<_> = sources
         .filter_map(|source| {
             let der = source.files.get(revocation::FILE)?;
@@ -144,10 +122,8 @@ fn plan_list(
         })
         .collect();
     // A rotation empties the list, so only the lists of the newest CA count.
-    let Some((_, longest, longest_der)) = lists
-        .iter()
-        .max_by_key(|(stages, list, _)| (*stages, list.count()))
-        .cloned()
+    let Some((_, longest, longest_der)) =
+        lists.iter().max_by_key(|(stages, list, _)| (*stages, list.count())).cloned()
     else {
         return Ok(());
     };
@@ -155,10 +131,7 @@ fn plan_list(
     let mut union = longest.clone();
     lists.iter().for_each(|(_, list, _)| union.merge(list));
     let longest_ders = lists.iter().filter(|(_, list, _)| list.count() == union.count());
-    match (
-        longest_ders.map(|(.., der)| *der).next(),
-        Authority::read(directory, CLIENT_CA),
-    ) {
+    match (longest_ders.map(|(.., der)| *der).next(), Authority::read(directory, CLIENT_CA)) {
         (Some(der), _) => directory.put(revocation::FILE, der.as_slice()),
         (None, Ok(authority)) => union.sign(directory, &authority)?,
         (None, Err(_)) => {
@@ -192,11 +165,8 @@ fn complete_undelivered_revocations(
     let Some(member) = directory.members()?.into_iter().next() else {
         return Ok(());
     };
-    let undelivered = machines
-        .iter()
-        .fold(Log::read(directory, &member)?, |log, machine| {
-            log.without(&machine.source.log)
-        });
+    let undelivered =
+        machines.iter().fold(Log::read(directory, &member)?, |log, machine| log.without(&machine.source.log));
     let list = Revoked::read(directory)?;
     let record = directory
         .read_if_present(clients::FILE)?
@@ -204,12 +174,7 @@ fn complete_undelivered_revocations(
         .unwrap_or_default();
     for name in record.common_names().collect::<BTreeSet<_>>() {
         let mut serials = record.serials_of_revoked_keys(name, |serial| list.has_serial(serial))?;
-        if undelivered.changes().any(|change| {
-            change
-                == Change::Revocation {
-                    client: &bounded(name),
-                }
-        }) {
+        if undelivered.changes().any(|change| change == Change::Revocation { client: &bounded(name) }) {
             serials.extend(learned.serials_of(name)?);
         }
         serials.retain(|serial| !list.has_serial(serial));

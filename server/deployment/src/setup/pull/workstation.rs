@@ -55,10 +55,7 @@ pub(super) fn plan(
     notes: &mut Vec<String>,
 ) -> anyhow::Result<()> {
     if !directory.has(cluster_env::FILE) {
-        directory.create(
-            cluster_env::FILE,
-            format!("{CLUSTER_ENV_TITLE}\n{CLUSTER_DIR_LINE}\n"),
-        );
+        directory.create(cluster_env::FILE, format!("{CLUSTER_ENV_TITLE}\n{CLUSTER_DIR_LINE}\n"));
         scripts::create(directory);
     }
     scripts::warn_of_unchecked(directory);
@@ -70,23 +67,13 @@ pub(super) fn plan(
     if let (Some(user), None) = (&login.user, &before.user) {
         append(
             directory,
-            &format!(
-                "[ -n \"${{ETCDCTL_USER-}}\" ] || export ETCDCTL_USER={}\n",
-                shell_word(user)
-            ),
+            &format!("[ -n \"${{ETCDCTL_USER-}}\" ] || export ETCDCTL_USER={}\n", shell_word(user)),
         )?;
     }
-    let model = addresses
-        .keys()
-        .next()
-        .cloned()
-        .or(directory.members()?.into_iter().next())
-        .unwrap_or_default();
+    let model =
+        addresses.keys().next().cloned().or(directory.members()?.into_iter().next()).unwrap_or_default();
     let variables = settings::of_member(directory, &model)?;
-    if environment::urls(&variables, "ETCD_LISTEN_CLIENT_URLS")
-        .iter()
-        .any(Url::is_tls)
-    {
+    if environment::urls(&variables, "ETCD_LISTEN_CLIENT_URLS").iter().any(Url::is_tls) {
         plan_bundle(directory, &model, &variables, login, notes)?;
         plan_certificate(directory, &variables, login, backup, notes)?;
         if !variables.contains_key(settings::STATIC_POD) {
@@ -110,16 +97,9 @@ fn plan_lists(directory: &mut Directory, addresses: &BTreeMap<String, String>) -
         let has_moved = members::removed(directory, &name)
             .last()
             .is_some_and(|path| directory.is_planned(&environment::path_of(path)));
-        let former_address = if has_moved {
-            None
-        } else {
-            members_before_pull.get(&name)
-        };
-        let address = addresses
-            .get(&name)
-            .or(former_address)
-            .cloned()
-            .or_else(|| environment::peer_host(&variables));
+        let former_address = if has_moved { None } else { members_before_pull.get(&name) };
+        let address =
+            addresses.get(&name).or(former_address).cloned().or_else(|| environment::peer_host(&variables));
         lists.members.push((name, address.unwrap_or_default()));
         endpoints.extend(members::endpoint(&variables));
     }
@@ -143,11 +123,7 @@ fn export_path(directory: &mut Directory, variable: &str, file: &str) -> anyhow:
         return Ok(());
     }
     // A file from the manual of release 0.6.0 has no CLUSTER_DIR, and is loaded in its directory.
-    let place = if text.contains("CLUSTER_DIR=") {
-        "CLUSTER_DIR"
-    } else {
-        "PWD"
-    };
+    let place = if text.contains("CLUSTER_DIR=") { "CLUSTER_DIR" } else { "PWD" };
     append(directory, &format!("export {variable}=\"${place}/{file}\"\n"))
 }
 
@@ -159,9 +135,7 @@ fn plan_bundle(
     login: &Login,
     notes: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let trusted_file = variables
-        .get("ETCD_TRUSTED_CA_FILE")
-        .and_then(|path| delivered_path(Path::new(path)));
+    let trusted_file = variables.get("ETCD_TRUSTED_CA_FILE").and_then(|path| delivered_path(Path::new(path)));
     let trusted_bundle = match &trusted_file {
         Some(file) => directory.read_if_present(&format!("{model}/{file}"))?,
         None => None,
@@ -203,10 +177,8 @@ fn plan_certificate(
     let revocation_list = Revoked::read(directory).unwrap_or_default();
     let is_usable = |leaf: &Certificate| {
         // Another CA's clients may have an issuer that is not in this bundle.
-        let is_trusted = bundle
-            .iter()
-            .any(|ca| leaf.names_issuer(ca) || !ca.is_kelsons_ca())
-            || bundle.is_empty();
+        let is_trusted =
+            bundle.iter().any(|ca| leaf.names_issuer(ca) || !ca.is_kelsons_ca()) || bundle.is_empty();
         is_trusted && !leaf.has_expired() && !revocation_list.contains(leaf)
     };
     let own_names =
@@ -214,9 +186,7 @@ fn plan_certificate(
     let [Some(certificate_file), Some(key_file)] = own_names else {
         return Ok(());
     };
-    let present = Certificate::read_any(directory, &certificate_file)?
-        .into_iter()
-        .next();
+    let present = Certificate::read_any(directory, &certificate_file)?.into_iter().next();
     let given_pair = login
         .key_pair
         .as_ref()
@@ -261,9 +231,7 @@ fn missing_ca_keys(directory: &Directory) -> anyhow::Result<Option<String>> {
         .filter(|stem| !Authority::has_key(directory, stem))
         .map(|stem| format!("{stem}.key"))
         .collect();
-    let is_of_init = Certificate::read_any(directory, CLIENT_BUNDLE)?
-        .iter()
-        .any(Certificate::is_kelsons_ca);
+    let is_of_init = Certificate::read_any(directory, CLIENT_BUNDLE)?.iter().any(Certificate::is_kelsons_ca);
     Ok(match is_of_init {
         _ if missing_keys.is_empty() => None,
         true => Some(format!(

@@ -58,10 +58,7 @@ const STAGES: [(Stage, &str); 6] = [
 impl Stage {
     /// Returns the stage that a file or a log calls `word`.
     pub(crate) fn named(word: &str) -> Option<Self> {
-        STAGES
-            .iter()
-            .find(|(_, known)| *known == word)
-            .map(|(stage, _)| *stage)
+        STAGES.iter().find(|(_, known)| *known == word).map(|(stage, _)| *stage)
     }
 
     /// Returns what happens in this stage, as a sentence.
@@ -96,9 +93,7 @@ impl Rotation {
         match Stage::named(word.trim()) {
             Some(Stage::Done) => Ok(None),
             Some(stage) => Ok(Some(Self { number, stage })),
-            None => Err(anyhow!(
-                "{display_path} names no stage of a rotation; restore it from a copy"
-            )),
+            None => Err(anyhow!("{display_path} names no stage of a rotation; restore it from a copy")),
         }
     }
 
@@ -116,10 +111,7 @@ impl Rotation {
     /// Whether a CA has expired, so that the members refuse all new connections of clients or of peers.
     pub(crate) fn has_expired_ca(directory: &Directory) -> anyhow::Result<bool> {
         for stem in [PEER_CA, CLIENT_CA] {
-            if own_cas(directory, stem, &[])?
-                .iter()
-                .all(Certificate::has_expired)
-            {
+            if own_cas(directory, stem, &[])?.iter().all(Certificate::has_expired) {
                 return Ok(true);
             }
         }
@@ -163,10 +155,7 @@ impl Rotation {
         if stage < Stage::Servers && Self::has_client_ca_key(directory) {
             renew_servers(directory)?;
         }
-        let rotation = Self {
-            number: count(directory)? + 1,
-            stage,
-        };
+        let rotation = Self { number: count(directory)? + 1, stage };
         rotation.plan(directory)?;
         Ok(rotation)
     }
@@ -194,9 +183,7 @@ impl Rotation {
             Certificate::read_all(directory, &format!("{}.crt", rotation.new_stem(CLIENT_CA)))?.remove(0);
         if own_ca.common_name() == logged_ca {
             rotation.stage = rotation.stage.max(logged_stage);
-        } else if !Certificate::read_any(directory, "client-ca.crt")?
-            .first()
-            .is_some_and(|ca| *ca == own_ca)
+        } else if !Certificate::read_any(directory, "client-ca.crt")?.first().is_some_and(|ca| *ca == own_ca)
         {
             rotation.stage = Stage::Done;
         }
@@ -242,13 +229,7 @@ impl Rotation {
                 Stage::Applications | Stage::Done => continue,
             }
             let new_ca = self.new_ca(directory, CLIENT_CA)?.certificate.common_name();
-            trust_log::record(
-                directory,
-                Change::Rotation {
-                    ca: &new_ca,
-                    stage: word,
-                },
-            )?;
+            trust_log::record(directory, Change::Rotation { ca: &new_ca, stage: word })?;
         }
         Ok(())
     }
@@ -270,9 +251,7 @@ impl Rotation {
         let clients = clients::of(directory, &self.new_ca(directory, CLIENT_CA)?.certificate)?;
         let (record, revocation_list) = (issued_record(directory)?, Revoked::read(directory)?);
         let recorded = record.valid_names(|serial| revocation_list.has_serial(serial));
-        let present = clients
-            .iter()
-            .map(|client| bounded(client.certificate.common_name()));
+        let present = clients.iter().map(|client| bounded(client.certificate.common_name()));
         Ok(present.chain(recorded.map(bounded)).collect())
     }
 
@@ -289,11 +268,7 @@ impl Rotation {
         directory: &Directory,
     ) -> anyhow::Result<impl Fn(&str, Option<&str>) -> bool + use<>> {
         let describe = |ca: &Certificate| (ca.subject(), ca.key_id().map(|id| bounded(hex(&id))));
-        let issuers: Vec<_> = self
-            .former_cas(directory, CLIENT_CA)?
-            .iter()
-            .map(describe)
-            .collect();
+        let issuers: Vec<_> = self.former_cas(directory, CLIENT_CA)?.iter().map(describe).collect();
         Ok(move |issuer: &str, issuer_key_id: Option<&str>| {
             issuers.iter().any(|(name, key_id)| {
                 let ids = key_id.as_deref().zip(issuer_key_id);
@@ -349,10 +324,7 @@ impl Rotation {
         for path in bundles(directory, stem)? {
             let bundle = Certificate::read_all(directory, &path)?;
             if !bundle.contains(&new) {
-                directory.replace(
-                    &path,
-                    [&new].into_iter().chain(&bundle).map(Certificate::pem).collect(),
-                );
+                directory.replace(&path, [&new].into_iter().chain(&bundle).map(Certificate::pem).collect());
             }
         }
         Ok(())
@@ -395,9 +367,7 @@ impl Rotation {
         // A directory that `pull` has written knows its clients only from the machines' record.
         let record = issued_record(directory)?;
         for name in record.common_names() {
-            let has_files = ["crt", "key"]
-                .iter()
-                .any(|end| directory.has(&format!("{name}.{end}")));
+            let has_files = ["crt", "key"].iter().any(|end| directory.has(&format!("{name}.{end}")));
             if names::check_client(name).is_ok()
                 && !has_files
                 && !revocation_list.has_all(&record.serials_of(name)?)
@@ -430,11 +400,7 @@ impl Rotation {
     /// Plans to take both old CAs out of all bundles, and to forget what the old client CA has issued and
     /// revoked.
     fn remove_former_cas(&self, directory: &mut Directory) -> anyhow::Result<()> {
-        let former = [
-            self.former_cas(directory, PEER_CA)?,
-            self.former_cas(directory, CLIENT_CA)?,
-        ]
-        .concat();
+        let former = [self.former_cas(directory, PEER_CA)?, self.former_cas(directory, CLIENT_CA)?].concat();
         for path in [bundles(directory, PEER_CA)?, bundles(directory, CLIENT_CA)?].concat() {
             let mut bundle = Certificate::read_all(directory, &path)?;
             bundle.retain(|certificate| !former.iter().any(|ca| certificate.has_key_of(ca)));
@@ -512,9 +478,7 @@ fn count(directory: &Directory) -> anyhow::Result<u64> {
         return Ok(0);
     }
     let names = directory.names(".rotations")?;
-    let numbers = names
-        .iter()
-        .filter_map(|name| name.parse::<u32>().ok().map(u64::from));
+    let numbers = names.iter().filter_map(|name| name.parse::<u32>().ok().map(u64::from));
     let begun_rotations = numbers.filter(|number| !directory.is_missing(&stage_path(*number)));
     Ok(begun_rotations.max().unwrap_or(0))
 }
@@ -525,10 +489,7 @@ fn stage_path(number: u64) -> String {
 
 /// Returns the paths of the directory's bundle for the CA `stem`, and of the members' copies.
 fn bundles(directory: &Directory, stem: &str) -> anyhow::Result<Vec<String>> {
-    let copies = directory
-        .members()?
-        .into_iter()
-        .map(|member| format!("{member}/{stem}.crt"));
+    let copies = directory.members()?.into_iter().map(|member| format!("{member}/{stem}.crt"));
     Ok([format!("{stem}.crt")].into_iter().chain(copies).collect())
 }
 

@@ -15,15 +15,8 @@ fn run(name: &str, root: &Path, rest: &[&str]) -> Result<(), CommandError> {
     let Takes::Subcommand(commands) = certs::GROUP.takes else {
         panic!("certs is a group");
     };
-    let command: &Command = commands
-        .iter()
-        .find(|command| command.name == name)
-        .unwrap_or(&init::COMMAND);
-    let words: Vec<_> = [root.to_str().unwrap()]
-        .iter()
-        .chain(rest)
-        .map(|word| (*word).to_owned())
-        .collect();
+    let command: &Command = commands.iter().find(|command| command.name == name).unwrap_or(&init::COMMAND);
+    let words: Vec<_> = [root.to_str().unwrap()].iter().chain(rest).map(|word| (*word).to_owned()).collect();
     let arguments = command.parse(&words, &[]).unwrap().unwrap();
     (command.run)(&arguments, &mut Vec::new())
 }
@@ -33,17 +26,10 @@ fn assert_usable(directory: &Directory, ca: &str, stems: &[&str]) {
     for stem in stems {
         let chain = Certificate::read_all(directory, &format!("{stem}.crt")).unwrap();
         let key = KeyPair::from_pem(&directory.read_text(&format!("{stem}.key")).unwrap()).unwrap();
-        assert_eq!(
-            chain[0].parsed().public_key().raw,
-            key.subject_public_key_info(),
-            "{stem}"
-        );
+        assert_eq!(chain[0].parsed().public_key().raw, key.subject_public_key_info(), "{stem}");
         for path in bundles(directory, ca).unwrap() {
             let bundle = Certificate::read_all(directory, &path).unwrap();
-            assert!(
-                bundle.iter().any(|issuer| chain[0].names_issuer(issuer)),
-                "{path} refuses {stem}"
-            );
+            assert!(bundle.iter().any(|issuer| chain[0].names_issuer(issuer)), "{path} refuses {stem}");
         }
     }
 }
@@ -57,11 +43,7 @@ fn a_rotation_that_is_cut_off_between_any_two_files_ends_with_new_keys_and_keeps
         let (root, mut was_never_cut) = (scratch.path(), true);
         let open = || Directory::open(root).unwrap();
         run("init", root, &["m1=10.0.0.1"]).unwrap();
-        for (command, name) in [
-            ("certs client", "app"),
-            ("certs client", "gone"),
-            ("certs revoke", "gone"),
-        ] {
+        for (command, name) in [("certs client", "app"), ("certs client", "gone"), ("certs revoke", "gone")] {
             run(command, root, &[name]).unwrap();
         }
         std::fs::copy(root.join(".revoked/gone.1/gone.crt"), root.join("gone.crt")).unwrap();
@@ -69,10 +51,7 @@ fn a_rotation_that_is_cut_off_between_any_two_files_ends_with_new_keys_and_keeps
             |place: &str| KEYS.map(|stem| std::fs::read(root.join(format!("{place}{stem}.key"))).unwrap());
         let old_keys = keys("");
 
-        let mut rotation = Rotation {
-            number: 1,
-            stage: Stage::Bundles,
-        };
+        let mut rotation = Rotation { number: 1, stage: Stage::Bundles };
         while rotation.stage != Stage::Done {
             let mut directory = open();
             rotation.plan(&mut directory).unwrap();
@@ -81,12 +60,7 @@ fn a_rotation_that_is_cut_off_between_any_two_files_ends_with_new_keys_and_keeps
             rotation.plan(&mut directory).unwrap();
             directory.commit().unwrap();
 
-            assert!(
-                run("certs renew", root, &[])
-                    .unwrap_err()
-                    .to_string()
-                    .contains("being replaced")
-            );
+            assert!(run("certs renew", root, &[]).unwrap_err().to_string().contains("being replaced"));
             let mut directory = open();
             rotation.plan(&mut directory).unwrap();
             assert!(!directory.has_changes(), "{:?} is planned twice", rotation.stage);
@@ -107,10 +81,7 @@ fn a_rotation_that_is_cut_off_between_any_two_files_ends_with_new_keys_and_keeps
         assert!(Rotation::unfinished(&directory).unwrap().is_none());
         assert_eq!(Rotation::bundles_with_other_cas(&directory).unwrap(), [""; 0]);
         assert_eq!(rotation.new_clients(&directory).unwrap(), ["app", "root"]);
-        assert_eq!(
-            directory.read("client-ca.crl").unwrap(),
-            directory.read("m1/client-ca.crl").unwrap()
-        );
+        assert_eq!(directory.read("client-ca.crl").unwrap(), directory.read("m1/client-ca.crl").unwrap());
         assert_eq!(Revoked::read(&directory).unwrap().count(), 0);
         if was_never_cut {
             break;
@@ -131,11 +102,7 @@ fn during_the_pause_a_returned_certificate_gets_a_successor_and_a_partial_copy_i
     let mut directory = open();
     let server = directory.read("m1/server.crt").unwrap();
     let rotation = Rotation::begin(&mut directory, Stage::Applications).unwrap();
-    assert_ne!(
-        directory.read("m1/server.crt").unwrap(),
-        server,
-        "it could expire during the pause"
-    );
+    assert_ne!(directory.read("m1/server.crt").unwrap(), server, "it could expire during the pause");
     assert_eq!(rotation.new_clients(&directory).unwrap(), ["root"]);
     directory.commit().unwrap();
 
@@ -173,10 +140,7 @@ fn a_client_whose_files_have_left_the_directory_still_counts_unless_it_is_revoke
     for file in ["moved.crt", "moved.key"] {
         std::fs::remove_file(root.join(file)).unwrap();
     }
-    let rotation = Rotation {
-        number: 1,
-        stage: Stage::Applications,
-    };
+    let rotation = Rotation { number: 1, stage: Stage::Applications };
     let mut directory = Directory::open(root).unwrap();
     rotation.plan(&mut directory).unwrap();
     directory.commit().unwrap();

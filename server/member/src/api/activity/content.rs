@@ -14,9 +14,7 @@ const LISTED_MAX: usize = 2;
 /// Describes the encoded request of a call to `rpc`; empty if it has nothing to show.
 pub(super) fn describe(rpc: &str, wire: Bytes) -> String {
     fn with<M: Message + Default>(wire: Bytes, describe: impl Fn(&M) -> String) -> String {
-        M::decode(wire)
-            .map(|request| describe(&request))
-            .unwrap_or_default()
+        M::decode(wire).map(|request| describe(&request)).unwrap_or_default()
     }
     let lease = |id: i64| format!("lease:{id:x}");
     match rpc {
@@ -24,27 +22,27 @@ pub(super) fn describe(rpc: &str, wire: Bytes) -> String {
         "/etcdserverpb.KV/Put" => with(wire, put),
         "/etcdserverpb.KV/DeleteRange" => with(wire, delete),
         "/etcdserverpb.KV/Txn" => with(wire, txn),
-        "/etcdserverpb.KV/Compact" => with(wire, |request: &pb::CompactionRequest| {
-            format!("revision:{}", request.revision)
-        }),
+        "/etcdserverpb.KV/Compact" => {
+            with(wire, |request: &pb::CompactionRequest| format!("revision:{}", request.revision))
+        }
         "/etcdserverpb.Lease/LeaseRevoke" => with(wire, |request: &pb::LeaseRevokeRequest| lease(request.id)),
         "/etcdserverpb.Lease/LeaseTimeToLive" => {
             with(wire, |request: &pb::LeaseTimeToLiveRequest| lease(request.id))
         }
         "/v3lockpb.Lock/Lock" => with(wire, |request: &lock::LockRequest| range(&request.name, &[])),
         "/v3lockpb.Lock/Unlock" => with(wire, |request: &lock::UnlockRequest| range(&request.key, &[])),
-        "/v3electionpb.Election/Campaign" => with(wire, |request: &election::CampaignRequest| {
-            range(&request.name, &[])
-        }),
-        "/v3electionpb.Election/Leader" => with(wire, |request: &election::LeaderRequest| {
-            range(&request.name, &[])
-        }),
-        "/v3electionpb.Election/Proclaim" => with(wire, |request: &election::ProclaimRequest| {
-            leader(request.leader.as_ref())
-        }),
-        "/v3electionpb.Election/Resign" => with(wire, |request: &election::ResignRequest| {
-            leader(request.leader.as_ref())
-        }),
+        "/v3electionpb.Election/Campaign" => {
+            with(wire, |request: &election::CampaignRequest| range(&request.name, &[]))
+        }
+        "/v3electionpb.Election/Leader" => {
+            with(wire, |request: &election::LeaderRequest| range(&request.name, &[]))
+        }
+        "/v3electionpb.Election/Proclaim" => {
+            with(wire, |request: &election::ProclaimRequest| leader(request.leader.as_ref()))
+        }
+        "/v3electionpb.Election/Resign" => {
+            with(wire, |request: &election::ResignRequest| leader(request.leader.as_ref()))
+        }
         _ => String::new(),
     }
 }
@@ -83,9 +81,7 @@ fn flag(is_set: bool, text: &str) -> &str {
 
 fn txn(request: &pb::TxnRequest) -> String {
     let lists = [
-        list("compare", &request.compare, |compare| {
-            range(&compare.key, &compare.range_end)
-        }),
+        list("compare", &request.compare, |compare| range(&compare.key, &compare.range_end)),
         list("success", &request.success, operation),
         list("failure", &request.failure, operation),
     ];

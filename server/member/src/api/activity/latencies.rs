@@ -72,11 +72,7 @@ mod tests {
     fn the_slowest_2_percent_set_p99_and_not_p50() {
         let latencies = Latencies::default();
         for number in 0..100 {
-            latencies.observe(if number < 2 {
-                Duration::MAX
-            } else {
-                Duration::from_micros(3)
-            });
+            latencies.observe(if number < 2 { Duration::MAX } else { Duration::from_micros(3) });
         }
         let taken = latencies.take();
         assert_eq!((taken.count(), taken.percentile_micros(50)), (100, Some(3)));

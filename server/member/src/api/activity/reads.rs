@@ -112,11 +112,7 @@ impl Reads {
 /// Returns the longest prefix that all keys of a range share. So every page of a list counts for the prefix
 /// that is listed.
 fn shared_prefix<'a>(key: &'a [u8], range_end: &[u8]) -> &'a [u8] {
-    let equal = key
-        .iter()
-        .zip(range_end)
-        .take_while(|(one, other)| one == other)
-        .count();
+    let equal = key.iter().zip(range_end).take_while(|(one, other)| one == other).count();
     match (key.get(equal), &range_end[equal..]) {
         _ if range_end.is_empty() => key,
         _ if range_end == [0] => &[],
@@ -130,19 +126,14 @@ mod tests {
     use super::*;
 
     fn get(key: &'static str) -> Bytes {
-        let request = RangeRequest {
-            key: key.into(),
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
         request.encode_to_vec().into()
     }
 
     /// Returns the estimated calls and bytes of `key`.
     fn estimate(sample: &[KeySample], key: &str) -> (u64, u64) {
         let reads = sample.iter().filter(|read| *read.key == *key.as_bytes());
-        reads.fold((0, 0), |(count, bytes), read| {
-            (count + read.count, bytes + read.bytes)
-        })
+        reads.fold((0, 0), |(count, bytes), read| (count + read.count, bytes + read.bytes))
     }
 
     #[test]
@@ -158,10 +149,7 @@ mod tests {
         assert!(sample.len() <= READS_MAX);
         assert_eq!(estimate(&sample, "list"), (4, 32 << 20));
         let [(a, _), (b, _)] = ["a", "b"].map(|key| estimate(&sample, key));
-        assert!(
-            (60_000..90_000).contains(&a) && (15_000..35_000).contains(&b),
-            "{a} {b}"
-        );
+        assert!((60_000..90_000).contains(&a) && (15_000..35_000).contains(&b), "{a} {b}");
 
         (0..100).for_each(|_| reads.offer(&keys[0], 1, 100));
         assert_eq!(estimate(&reads.take(), "a"), (100, 10_000));

@@ -65,9 +65,7 @@ impl CallTimer {
             user: self.user.as_deref().map(bounded),
             common_name: peer.and_then(Peer::common_name).map(|name| bounded(&**name)),
             request_bytes: wire.as_ref().map(Bytes::len),
-            content: wire
-                .map(|wire| content::describe(self.rpc, wire))
-                .unwrap_or_default(),
+            content: wire.map(|wire| content::describe(self.rpc, wire)).unwrap_or_default(),
             response_bytes: self.outcome.as_ref().ok().copied().flatten(),
             error: self.outcome.as_ref().err().map(|error| bounded(error.text())),
         };
@@ -122,9 +120,6 @@ mod tests {
         assert_eq!((slow.total, kept), (30, (21..=40).rev().collect()));
         assert_eq!(slow.recent[0].error.as_deref(), Some("context canceled"));
         let counts = activity.take_counts();
-        assert_eq!(
-            (counts.writes.count(), counts.others, counts.failures),
-            (40, 1, 41)
-        );
+        assert_eq!((counts.writes.count(), counts.others, counts.failures), (40, 1, 41));
     }
 }

@@ -43,11 +43,7 @@ impl Admission {
         let (rpc, requirement) = policy::row(path)?;
         let log = context.shared.authenticator.audit.as_ref();
         // Each message of such a stream gets its own audit line, so the call itself gets none.
-        let log = if requirement == Requirement::EachMessage {
-            None
-        } else {
-            log
-        };
+        let log = if requirement == Requirement::EachMessage { None } else { log };
         Some(Self {
             audit: log.map(|log| log.begin(rpc, peer.as_deref())),
             rpc,
@@ -147,10 +143,7 @@ impl Admission {
                     // The result is ignored here, because each message is checked by itself.
                     drop(context.shared.authenticator.identify(&auth, &credentials));
                 }
-                return Ok(Caller {
-                    credentials: Some(credentials),
-                    ..Caller::default()
-                });
+                return Ok(Caller { credentials: Some(credentials), ..Caller::default() });
             }
             // A lock can wait for so long that auth is enabled meanwhile, so its caller is always identified.
             Requirement::Recipe => {}
@@ -172,10 +165,7 @@ impl Admission {
             Err(error) if requirement == Requirement::Recipe => return Err(error.without_code()),
             decision => decision?,
         }
-        Ok(Caller {
-            actor,
-            ..Caller::default()
-        })
+        Ok(Caller { actor, ..Caller::default() })
     }
 
     /// Adds the response to the load of the call's client: a single message now, and a stream as it is sent.

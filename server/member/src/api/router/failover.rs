@@ -46,11 +46,7 @@ pub(super) enum Treatment {
 impl Treatment {
     /// Returns the treatment of a call to `rpc` with `headers`. The watch service has a rule of its own.
     pub(super) fn of(context: &ServiceContext, rpc: &str, headers: &HeaderMap) -> Self {
-        if applies_to(context, Library::of(headers)) {
-            Self::of_rpc(rpc)
-        } else {
-            Self::Unchanged
-        }
+        if applies_to(context, Library::of(headers)) { Self::of_rpc(rpc) } else { Self::Unchanged }
     }
 
     fn of_rpc(rpc: &str) -> Self {
@@ -84,9 +80,8 @@ impl Treatment {
         match self {
             Self::Read => Some(read_wait(node, timeout::of(headers).ok().flatten())),
             Self::Login => {
-                let lacks_leader = node
-                    .inability()
-                    .is_some_and(|state| state.cause == InabilityCause::NoLeader);
+                let lacks_leader =
+                    node.inability().is_some_and(|state| state.cause == InabilityCause::NoLeader);
                 let keeps_coming_back = |peer: &Peer| peer.returns().logs_in(Instant::now());
                 let is_served_locally = lacks_leader && peer.is_none_or(keeps_coming_back);
                 (!is_served_locally).then(|| brief_wait(node))
@@ -124,11 +119,7 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
     context: &ServiceContext,
     responses: BoxStream<'static, Result<M, ClientError>>,
 ) -> BoxStream<'static, Result<M, ClientError>> {
-    let (node, failover, opened) = (
-        context.node.clone(),
-        context.shared.failover.clone(),
-        Instant::now(),
-    );
+    let (node, failover, opened) = (context.node.clone(), context.shared.failover.clone(), Instant::now());
     let end = async move {
         // If the stream is being kept open: the start of the inability for which that was decided, and the
         // time at which to decide again.

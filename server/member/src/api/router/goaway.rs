@@ -50,10 +50,7 @@ impl Router {
                 library.wait().await;
             }
             wait_until_due(&context.node, opened).await;
-            if library
-                .get()
-                .is_some_and(|library| !applies_to(&context, *library))
-            {
+            if library.get().is_some_and(|library| !applies_to(&context, *library)) {
                 return std::future::pending().await;
             }
             context.shared.failover.note_goaway();

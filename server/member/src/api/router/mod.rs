@@ -135,9 +135,7 @@ impl Call<'_> {
             Err(ClientError::NoLeader) if self.treatment.excuses_missing_leader(&self.context) => {}
             admitted => admitted?,
         }
-        self.admission
-            .admit(&mut self.context, &self.headers, self.timer.began, self.treatment)
-            .await?;
+        self.admission.admit(&mut self.context, &self.headers, self.timer.began, self.treatment).await?;
         self.context.flow().add_load(CALL_COST_BYTES);
         self.timer.user = self.context.actor().map(|actor| actor.name.clone());
         if self.treatment == Treatment::Write {
@@ -176,9 +174,7 @@ async fn answer(
         return failure(&unknown_path(parts.uri.path()));
     };
     let tracer = context.shared.tracer.get();
-    let span = tracer
-        .map(|tracer| tracer.begin(admission.rpc, &parts.headers))
-        .unwrap_or_default();
+    let span = tracer.map(|tracer| tracer.begin(admission.rpc, &parts.headers)).unwrap_or_default();
     admission.span = span.clone();
     let meter = context.grpc.begin(parts.uri.path(), &parts.headers);
     let tally = meter.as_ref().map(|meter| meter.tally().clone());
@@ -257,12 +253,7 @@ macro_rules! server_stream {
         let request = $call.request().await?;
         $call.admit(Learner::Refuses).await?;
         let replies = $handler($call.context.clone(), request).await?;
-        Ok(stream_reply(precheck::guard_stream(
-            &$call.context,
-            &$call.headers,
-            Needs::Log,
-            replies,
-        )))
+        Ok(stream_reply(precheck::guard_stream(&$call.context, &$call.headers, Needs::Log, replies)))
     }};
 }
 
@@ -274,10 +265,7 @@ async fn dispatch(path: &str, mut call: Call<'_>) -> Answer {
         "/etcdserverpb.KV/Range" => {
             let request: RangeRequest = call.request().await?;
             call.admit(request.serializable.into()).await?;
-            let response = kv::range_reply(&call.context, request)
-                .await?
-                .into_response()
-                .await?;
+            let response = kv::range_reply(&call.context, request).await?.into_response().await?;
             call.count_read(&response);
             Ok(response)
         }
@@ -359,10 +347,8 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
         "/etcdserverpb.Maintenance/Snapshot" => {
             call.admit(Learner::Serves).await?;
             let request = call.request().await?;
-            let allows_stale = call
-                .headers
-                .get(crate::backup::ALLOW_STALE)
-                .is_some_and(|value| value == "true");
+            let allows_stale =
+                call.headers.get(crate::backup::ALLOW_STALE).is_some_and(|value| value == "true");
             let (blobs, reservation) =
                 snapshot::snapshot(call.context.clone(), request, allows_stale).await?;
             let blobs = precheck::guard_stream(&call.context, &call.headers, Needs::Log, blobs);
@@ -480,9 +466,7 @@ fn unknown_path(path: &str) -> ClientError {
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
-    headers
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+    headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Returns an empty HTTP response, for a request that is not gRPC at all.

@@ -147,9 +147,6 @@ mod tests {
         headers.insert("client-api-version", version(b"3.7"));
         assert_eq!(check_client_version(&headers), Ok(()));
         headers.insert("client-api-version", version(b"\xff\xfe"));
-        assert_eq!(
-            check_client_version(&headers),
-            Err(ClientError::InvalidClientApiVersion)
-        );
+        assert_eq!(check_client_version(&headers), Err(ClientError::InvalidClientApiVersion));
     }
 }

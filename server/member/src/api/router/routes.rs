@@ -24,14 +24,8 @@ impl Router {
     /// anonymous.
     pub(crate) async fn admit_route(&self, request: &Parts) -> Result<Option<Actor>, ClientError> {
         let (mut admission, mut context) = (self.begin_route(request)?, self.context.clone());
-        let admitted = admission
-            .admit(
-                &mut context,
-                &request.headers,
-                Instant::now(),
-                Treatment::Unchanged,
-            )
-            .await;
+        let admitted =
+            admission.admit(&mut context, &request.headers, Instant::now(), Treatment::Unchanged).await;
         admission.finish(admitted.as_ref().err());
         admitted.map(|()| context.actor().cloned())
     }

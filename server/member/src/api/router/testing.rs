@@ -23,10 +23,7 @@ pub fn context_with_certificate_auth(
     limits: Limits,
     seed: u64,
 ) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
-    let settings = AuthSettings {
-        uses_common_name: true,
-        ..AuthSettings::default()
-    };
+    let settings = AuthSettings { uses_common_name: true, ..AuthSettings::default() };
     let authenticator = Authenticator::new(&settings, None).expect("these settings name no file");
     ServiceContext::with_authenticator(node, watch_hub, leases, limits, seed, authenticator)
 }

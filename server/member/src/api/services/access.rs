@@ -44,10 +44,7 @@ pub(crate) type Verdict = (Option<Actor>, Result<(), ClientError>);
 impl ServiceContext {
     /// Returns a context whose requests have the permissions of `actor`.
     pub fn acting_for(&self, actor: Actor) -> Arc<Self> {
-        self.with_caller(Caller {
-            actor: Some(actor),
-            ..Caller::default()
-        })
+        self.with_caller(Caller { actor: Some(actor), ..Caller::default() })
     }
 
     /// Returns a context for cleaning up after the same caller, whose writes never wait and are not refused
@@ -85,18 +82,13 @@ impl ServiceContext {
     /// sent it.
     pub(super) fn attribute(&self, command: Command) -> Command {
         use Operation::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
-        let is_checked = matches!(
-            command.operation(),
-            Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke
-        ) || matches!(command, Command::Auth(_));
+        let is_checked = matches!(command.operation(), Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke)
+            || matches!(command, Command::Auth(_));
         match self.actor() {
             Some(actor)
                 if is_checked && (self.reader().is_auth_enabled() || self.reader().has_timeline()) =>
             {
-                Command::AsUser {
-                    actor: actor.clone(),
-                    command: Box::new(command),
-                }
+                Command::AsUser { actor: actor.clone(), command: Box::new(command) }
             }
             _ => command,
         }
@@ -139,10 +131,7 @@ impl ServiceContext {
         decide: impl Fn(&Auth, &Identity) -> Result<(), ClientError>,
     ) -> Verdict {
         let Some(credentials) = &self.caller.credentials else {
-            let identity = Identity {
-                actor: self.caller.actor.clone(),
-                is_outdated: false,
-            };
+            let identity = Identity { actor: self.caller.actor.clone(), is_outdated: false };
             return (identity.actor.clone(), decide(&self.reader().auth(), &identity));
         };
         let (actor, decision) = self.judge(credentials, decide).await;

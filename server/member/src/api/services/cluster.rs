@@ -56,10 +56,7 @@ pub async fn member_remove(
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, ClientError> {
     let members = change(context, MemberChange::Remove { id: request.id }).await?;
-    Ok(pb::MemberRemoveResponse {
-        header: Some(context.header_without_revision()),
-        members,
-    })
+    Ok(pb::MemberRemoveResponse { header: Some(context.header_without_revision()), members })
 }
 
 /// Sets a member's peer URLs.
@@ -69,10 +66,7 @@ pub async fn member_update(
 ) -> Result<pb::MemberUpdateResponse, ClientError> {
     let (id, peer_urls) = (request.id, peer_urls(&request.peer_ur_ls)?);
     let members = change(context, MemberChange::Update { id, peer_urls }).await?;
-    Ok(pb::MemberUpdateResponse {
-        header: Some(context.header_without_revision()),
-        members,
-    })
+    Ok(pb::MemberUpdateResponse { header: Some(context.header_without_revision()), members })
 }
 
 /// Makes a learner that has caught up a voter.
@@ -81,10 +75,7 @@ pub async fn member_promote(
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, ClientError> {
     let members = change(context, MemberChange::Promote { id: request.id }).await?;
-    Ok(pb::MemberPromoteResponse {
-        header: Some(context.header_without_revision()),
-        members,
-    })
+    Ok(pb::MemberPromoteResponse { header: Some(context.header_without_revision()), members })
 }
 
 async fn change(context: &ServiceContext, change: MemberChange) -> Result<Vec<pb::Member>, ClientError> {
@@ -95,23 +86,14 @@ async fn change(context: &ServiceContext, change: MemberChange) -> Result<Vec<pb
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, ClientError> {
     let is_plain = |url: &Url| {
         !url.authority().is_empty()
-            && !url
-                .as_str()
-                .contains(|c: char| c.is_control() || c.is_whitespace() || c == ',')
+            && !url.as_str().contains(|c: char| c.is_control() || c.is_whitespace() || c == ',')
     };
     let parse = |text: &String| Url::parse(text).ok().filter(is_plain);
     if texts.is_empty() || texts.iter().map(String::len).sum::<usize>() > PEER_URLS_BYTES_MAX {
         return Err(ClientError::MemberBadUrls);
     }
-    let urls = texts
-        .iter()
-        .map(parse)
-        .collect::<Option<std::collections::BTreeSet<Url>>>();
-    Ok(urls
-        .ok_or(ClientError::MemberBadUrls)?
-        .iter()
-        .map(Url::to_string)
-        .collect())
+    let urls = texts.iter().map(parse).collect::<Option<std::collections::BTreeSet<Url>>>();
+    Ok(urls.ok_or(ClientError::MemberBadUrls)?.iter().map(Url::to_string).collect())
 }
 
 #[cfg(test)]
@@ -128,21 +110,8 @@ mod tests {
         );
         let long = format!("http://{}:1", "a".repeat(PEER_URLS_BYTES_MAX));
         assert_eq!(check(&[]), Err(ClientError::MemberBadUrls));
-        for bad in [
-            "",
-            "a:1",
-            "http://a",
-            "http://a:1/",
-            "http://a\nb:1",
-            "http://a,b:1",
-            "unix://",
-            &long,
-        ] {
-            assert_eq!(
-                check(&["http://a:1", bad]),
-                Err(ClientError::MemberBadUrls),
-                "{bad:?}"
-            );
+        for bad in ["", "a:1", "http://a", "http://a:1/", "http://a\nb:1", "http://a,b:1", "unix://", &long] {
+            assert_eq!(check(&["http://a:1", bad]), Err(ClientError::MemberBadUrls), "{bad:?}");
         }
     }
 }

@@ -213,9 +213,7 @@ impl ServiceContext {
     /// Reserves memory for a response, as [`ResponseBudget::reserve`] does with the request timeout.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reservation, ClientError> {
         let _span = self.caller.span.child("response_memory");
-        self.budget
-            .reserve(self.waiter(), bytes, self.node.request_timeout())
-            .await
+        self.budget.reserve(self.waiter(), bytes, self.node.request_timeout()).await
     }
 
     /// Returns the store's reader.
@@ -269,23 +267,15 @@ impl ServiceContext {
         drop(queued);
         let spans = self.caller.span.proposal();
         let stopwatch = spans.as_ref().map(|spans| spans.stopwatch.clone());
-        let proposed = self
-            .node
-            .propose_timed(self.attribute(command), reads, stopwatch)
-            .await;
+        let proposed = self.node.propose_timed(self.attribute(command), reads, stopwatch).await;
         drop(spans);
         admitted.finish(proposed.is_ok());
-        self.requests
-            .observe_command(operation, proposed.is_ok(), began.elapsed());
+        self.requests.observe_command(operation, proposed.is_ok(), began.elapsed());
         // Mutant: a write that may have been applied gets the error after which the Go client sends it again.
         if proposed.is_err() && kelson_storage::mutant!("pending-write-turned-away") {
             return Err(self.shared.failover.turn_away_call());
         }
-        let Outcome {
-            revision,
-            term,
-            result,
-        } = proposed?;
+        let Outcome { revision, term, result } = proposed?;
         Ok((self.header(revision, term), result?))
     }
 

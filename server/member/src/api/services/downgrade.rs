@@ -31,10 +31,8 @@ pub async fn downgrade(
     };
     context.read_barrier().await?;
     let version = cluster_version(context.reader());
-    let (major, minor) = version
-        .as_deref()
-        .and_then(major_minor)
-        .ok_or(ClientError::ClusterVersionUnavailable)?;
+    let (major, minor) =
+        version.as_deref().and_then(major_minor).ok_or(ClientError::ClusterVersionUnavailable)?;
     let is_enabled = context.reader().downgrade_target().is_some();
     if let Some(target) = target {
         if Some(target) != minor.checked_sub(1).map(|minor| (major, minor)) {
@@ -52,10 +50,7 @@ pub async fn downgrade(
     if let Some(version) = next.map(str::to_owned) {
         context.propose(Command::ClusterVersion { version }).await?;
     }
-    Ok(pb::DowngradeResponse {
-        header: Some(context.header_now()),
-        version: format!("{major}.{minor}"),
-    })
+    Ok(pb::DowngradeResponse { header: Some(context.header_now()), version: format!("{major}.{minor}") })
 }
 
 /// Returns the target of the job, if one is enabled.
@@ -66,10 +61,7 @@ pub(crate) fn target_version(store: &StoreReader) -> Option<&'static str> {
 /// Returns Status's description of the downgrade job.
 pub(super) fn info(store: &StoreReader) -> pb::DowngradeInfo {
     let target = target_version(store);
-    pb::DowngradeInfo {
-        enabled: target.is_some(),
-        target_version: target.unwrap_or_default().to_owned(),
-    }
+    pb::DowngradeInfo { enabled: target.is_some(), target_version: target.unwrap_or_default().to_owned() }
 }
 
 /// Returns the cluster version that clients see; `None` until it is decided.
@@ -89,10 +81,7 @@ pub(crate) fn storage_version(store: &StoreReader) -> &'static str {
 
 /// Parses `major.minor` or `major.minor.patch`.
 fn major_minor(version: &str) -> Option<(u64, u64)> {
-    let numbers: Vec<u64> = version
-        .splitn(4, '.')
-        .map(|part| part.parse().ok())
-        .collect::<Option<_>>()?;
+    let numbers: Vec<u64> = version.splitn(4, '.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
     match numbers[..] {
         [major, minor] | [major, minor, _] => Some((major, minor)),
         _ => None,

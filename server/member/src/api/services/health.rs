@@ -21,9 +21,7 @@ use crate::rpc::errors::ClientError;
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 fn reply(status: ServingStatus) -> HealthCheckResponse {
-    HealthCheckResponse {
-        status: status.into(),
-    }
+    HealthCheckResponse { status: status.into() }
 }
 
 fn status(node: &Node) -> ServingStatus {

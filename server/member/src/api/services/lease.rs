@@ -58,12 +58,9 @@ async fn grant_as(
     ttl: i64,
 ) -> Result<pb::LeaseGrantResponse, ClientError> {
     match context.propose(Command::LeaseGrant { id, ttl }).await? {
-        (header, Applied::LeaseGrant { id, ttl }) => Ok(pb::LeaseGrantResponse {
-            header: Some(header),
-            id,
-            ttl,
-            error: String::new(),
-        }),
+        (header, Applied::LeaseGrant { id, ttl }) => {
+            Ok(pb::LeaseGrantResponse { header: Some(header), id, ttl, error: String::new() })
+        }
         (_, other) => Err(convert::unexpected(&other)),
     }
 }
@@ -73,10 +70,7 @@ pub async fn revoke(
     context: &ServiceContext,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, ClientError> {
-    let revoke = Command::LeaseRevoke {
-        id: request.id,
-        expiry_term: None,
-    };
+    let revoke = Command::LeaseRevoke { id: request.id, expiry_term: None };
     match context.propose(revoke).await? {
         (header, Applied::LeaseRevoke) => Ok(pb::LeaseRevokeResponse { header: Some(header) }),
         (_, other) => Err(convert::unexpected(&other)),
@@ -101,11 +95,7 @@ pub fn keep_alive(
             // Taken before the renewal, so that its revision is no later than that point.
             let header = context.header_now();
             let answer = context.leases.keep_alive(id).await?;
-            Ok(pb::LeaseKeepAliveResponse {
-                header: Some(header),
-                id,
-                ttl: answer.ttl,
-            })
+            Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl: answer.ttl })
         }
     };
     // Closed when the preceding response is ready.
@@ -131,9 +121,7 @@ async fn check_renewal(
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<(), ClientError> {
     let decide = |_: &Auth, identity: &Identity| {
-        Ok(context
-            .reader()
-            .authorize_lease(identity.actor.as_ref(), request.id)?)
+        Ok(context.reader().authorize_lease(identity.actor.as_ref(), request.id)?)
     };
     let rpc = "/etcdserverpb.Lease/LeaseKeepAlive";
     context.judge_message(rpc, &request, false, decide).await.1
@@ -177,9 +165,7 @@ pub async fn leases(
         let (reader, actor, ids) = (context.reader().clone(), context.actor().cloned(), ids.clone());
         let check =
             move |id| check_readable(&auth, actor.as_ref(), &reader.lease_keys(id).unwrap_or_default());
-        context
-            .long_read(move || Ok(ids.into_iter().try_for_each(check)?))
-            .await?;
+        context.long_read(move || Ok(ids.into_iter().try_for_each(check)?)).await?;
     }
     Ok(pb::LeaseLeasesResponse {
         header: Some(context.header_now()),

@@ -67,11 +67,7 @@ pub async fn alarm(
     if action == AlarmAction::Activate && alarm == AlarmKind::None {
         return Ok(convert::alarm_reply(context.header_now(), Vec::new()));
     }
-    let command = Command::Alarm {
-        action,
-        member: request.member_id,
-        alarm,
-    };
+    let command = Command::Alarm { action, member: request.member_id, alarm };
     match context.propose(command).await? {
         (header, Applied::Alarm(alarms)) => Ok(convert::alarm_reply(header, alarms)),
         (_, other) => Err(convert::unexpected(&other)),
@@ -156,11 +152,7 @@ mod tests {
         let alarms = [(7, AlarmKind::NoSpace), (8, AlarmKind::Corrupt)];
         assert_eq!(
             status_errors(&node, &alarms),
-            [
-                "etcdserver: no leader",
-                "memberID:7 alarm:NOSPACE",
-                "memberID:8 alarm:CORRUPT"
-            ]
+            ["etcdserver: no leader", "memberID:7 alarm:NOSPACE", "memberID:8 alarm:CORRUPT"]
         );
         let led = NodeStatus { leader: 1, ..node };
         assert!(status_errors(&led, &[]).is_empty());

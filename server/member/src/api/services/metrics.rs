@@ -147,9 +147,7 @@ impl RequestMeters {
 
     /// All kinds with what is known of them.
     pub fn requests(&self) -> impl Iterator<Item = (RequestKind, &ByFate)> {
-        RequestKind::ALL
-            .into_iter()
-            .map(|kind| (kind, &self.requests[kind.row()]))
+        RequestKind::ALL.into_iter().map(|kind| (kind, &self.requests[kind.row()]))
     }
 
     /// Records that a command took `length`.

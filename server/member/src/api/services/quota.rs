@@ -88,9 +88,7 @@ pub(super) struct KeptTombstones {
 /// them go. So they do not count.
 fn counted_bytes(context: &ServiceContext) -> u64 {
     let reader = context.reader();
-    let finished = reader
-        .compacted()
-        .filter(|revision| reader.compaction_finished(*revision));
+    let finished = reader.compacted().filter(|revision| reader.compaction_finished(*revision));
     let in_use = reader.projected_in_use();
     let mut kept = context.shared.kept_tombstones.lock();
     if let Some(revision) = finished {
@@ -235,15 +233,7 @@ async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
             "database size is below the quota, clearing alarm"
         );
         let (action, alarm) = (AlarmAction::Deactivate, AlarmKind::NoSpace);
-        propose(
-            context,
-            Command::Alarm {
-                action,
-                member,
-                alarm,
-            },
-        )
-        .await;
+        propose(context, Command::Alarm { action, member, alarm }).await;
     } else if easing.used_up && !is_recorded {
         propose(context, Command::QuotaExceeded { member }).await;
     }
@@ -286,23 +276,16 @@ mod tests {
                 ..Default::default()
             })),
         };
-        let txn = pb::TxnRequest {
-            success: vec![put(10)],
-            failure: vec![put(1), nested],
-            ..Default::default()
-        };
+        let txn =
+            pb::TxnRequest { success: vec![put(10)], failure: vec![put(1), nested], ..Default::default() };
         assert_eq!(txn_cost(&txn), (256 + 1 + 1) + (256 + 1 + 100));
     }
 
     #[test]
     fn txn_that_only_deletes_costs_nothing() {
-        let delete = pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestDeleteRange(Default::default())),
-        };
-        let txn = pb::TxnRequest {
-            success: vec![delete],
-            ..Default::default()
-        };
+        let delete =
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(Default::default())) };
+        let txn = pb::TxnRequest { success: vec![delete], ..Default::default() };
         assert_eq!(txn_cost(&txn), 0);
     }
 

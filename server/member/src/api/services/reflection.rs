@@ -19,9 +19,7 @@ static INDEX: LazyLock<Index> = LazyLock::new(Index::new);
 pub(crate) fn info(
     requests: impl Stream<Item = Result<pb::ServerReflectionRequest, ClientError>> + Send + 'static,
 ) -> BoxStream<'static, Result<pb::ServerReflectionResponse, ClientError>> {
-    requests
-        .and_then(|request| std::future::ready(respond(request)))
-        .boxed()
+    requests.and_then(|request| std::future::ready(respond(request))).boxed()
 }
 
 fn respond(request: pb::ServerReflectionRequest) -> Result<pb::ServerReflectionResponse, ClientError> {
@@ -29,10 +27,9 @@ fn respond(request: pb::ServerReflectionRequest) -> Result<pb::ServerReflectionR
     let found = match &request.message_request {
         Some(MessageRequest::ListServices(_)) => Some(index.services()),
         Some(MessageRequest::FileByFilename(name)) => index.file_with_imports(name),
-        Some(MessageRequest::FileContainingSymbol(symbol)) => index
-            .symbols
-            .get(symbol)
-            .and_then(|name| index.file_with_imports(name)),
+        Some(MessageRequest::FileContainingSymbol(symbol)) => {
+            index.symbols.get(symbol).and_then(|name| index.file_with_imports(name))
+        }
         // The API has no extensions.
         Some(MessageRequest::FileContainingExtension(_)) => None,
         Some(MessageRequest::AllExtensionNumbersOfType(name)) => {
@@ -44,10 +41,7 @@ fn respond(request: pb::ServerReflectionRequest) -> Result<pb::ServerReflectionR
             })
         }
         None => {
-            return Err(ClientError::other(
-                Code::InvalidArgument,
-                "invalid MessageRequest: <nil>",
-            ));
+            return Err(ClientError::other(Code::InvalidArgument, "invalid MessageRequest: <nil>"));
         }
     };
     let not_found = || {
@@ -79,31 +73,21 @@ impl Index {
             add_types(file.package(), &file.message_type, &file.enum_type, &mut names);
             for service in &file.service {
                 let name = format!("{}.{}", file.package(), service.name());
-                names.extend(
-                    service
-                        .method
-                        .iter()
-                        .map(|method| format!("{name}.{}", method.name())),
-                );
+                names.extend(service.method.iter().map(|method| format!("{name}.{}", method.name())));
                 names.push(name);
             }
             symbols.extend(names.into_iter().map(|name| (name, file.name().to_owned())));
         }
-        Self {
-            files: descriptors.file,
-            symbols,
-        }
+        Self { files: descriptors.file, symbols }
     }
 
     fn services(&self) -> MessageResponse {
         let services = self.files.iter().flat_map(|file| {
-            file.service.iter().map(|service| pb::ServiceResponse {
-                name: format!("{}.{}", file.package(), service.name()),
-            })
+            file.service
+                .iter()
+                .map(|service| pb::ServiceResponse { name: format!("{}.{}", file.package(), service.name()) })
         });
-        MessageResponse::ListServicesResponse(pb::ListServiceResponse {
-            service: services.collect(),
-        })
+        MessageResponse::ListServicesResponse(pb::ListServiceResponse { service: services.collect() })
     }
 
     /// Returns the file `name`, followed by all files that it imports directly or indirectly.
@@ -118,11 +102,9 @@ impl Index {
                 }
             }
         }
-        Some(MessageResponse::FileDescriptorResponse(
-            pb::FileDescriptorResponse {
-                file_descriptor_proto: encoded,
-            },
-        ))
+        Some(MessageResponse::FileDescriptorResponse(pb::FileDescriptorResponse {
+            file_descriptor_proto: encoded,
+        }))
     }
 }
 
@@ -135,23 +117,13 @@ fn add_types(
 ) {
     for message in messages {
         let name = format!("{scope}.{}", message.name());
-        names.extend(
-            message
-                .field
-                .iter()
-                .map(|field| format!("{name}.{}", field.name())),
-        );
+        names.extend(message.field.iter().map(|field| format!("{name}.{}", field.name())));
         add_types(&name, &message.nested_type, &message.enum_type, names);
         names.push(name);
     }
     for enumeration in enums {
         names.push(format!("{scope}.{}", enumeration.name()));
         // Values are in the scope around their enum.
-        names.extend(
-            enumeration
-                .value
-                .iter()
-                .map(|value| format!("{scope}.{}", value.name())),
-        );
+        names.extend(enumeration.value.iter().map(|value| format!("{scope}.{}", value.name())));
     }
 }

@@ -40,13 +40,7 @@ pub(crate) async fn snapshot(
     context: Arc<ServiceContext>,
     _: pb::SnapshotRequest,
     allows_stale: bool,
-) -> Result<
-    (
-        BoxStream<'static, Result<pb::SnapshotResponse, ClientError>>,
-        Reservation,
-    ),
-    ClientError,
-> {
+) -> Result<(BoxStream<'static, Result<pb::SnapshotResponse, ClientError>>, Reservation), ClientError> {
     let slot = context.shared.snapshots.clone().acquire_owned();
     let slot = context.waiter().wait_for(slot).await?;
     let slot = slot.expect("the semaphore is never closed");
@@ -112,15 +106,9 @@ fn messages(
     snapshot: SnapshotStream,
     activity: Arc<Activity>,
 ) -> impl Stream<Item = Result<pb::SnapshotResponse, SnapshotError>> {
-    let (began, revision, total) = (
-        Instant::now(),
-        snapshot.revision,
-        snapshot.remaining_bytes - DIGEST_BYTES,
-    );
-    info!(
-        "total-bytes" = total,
-        revision, "sending database snapshot to client"
-    );
+    let (began, revision, total) =
+        (Instant::now(), snapshot.revision, snapshot.remaining_bytes - DIGEST_BYTES);
+    info!("total-bytes" = total, revision, "sending database snapshot to client");
     if snapshot.freshness == Freshness::Stale {
         warn!(
             revision,
@@ -163,17 +151,10 @@ mod tests {
     async fn empty_messages_are_sent_only_until_the_first_blob() {
         let slow = stream::iter([1, 0]).then(|remaining_bytes| async move {
             tokio::time::sleep(KEEPALIVE_EVERY * 5 / 2).await;
-            Ok(pb::SnapshotResponse {
-                remaining_bytes,
-                blob: "x".into(),
-                ..Default::default()
-            })
+            Ok(pb::SnapshotResponse { remaining_bytes, blob: "x".into(), ..Default::default() })
         });
         let sent =
             with_keepalives(slow.boxed(), 9).map_ok(|message| (message.blob.len(), message.remaining_bytes));
-        assert_eq!(
-            sent.try_collect::<Vec<_>>().await.unwrap(),
-            [(0, 9), (0, 9), (1, 1), (1, 0)]
-        );
+        assert_eq!(sent.try_collect::<Vec<_>>().await.unwrap(), [(0, 9), (0, 9), (1, 1), (1, 0)]);
     }
 }

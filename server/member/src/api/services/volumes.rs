@@ -28,11 +28,7 @@ pub(crate) fn warnings(volumes: [Option<DiskSpace>; 2], quota_bytes: Option<u64>
     let mut warnings = Vec::new();
     if let ([Some(data), log], Some(quota)) = (volumes, quota_bytes) {
         let has_log = log.is_some_and(|log| log.device == data.device);
-        let log_bytes = if has_log {
-            quota.clamp(64 * MIB, 512 * MIB)
-        } else {
-            0
-        };
+        let log_bytes = if has_log { quota.clamp(64 * MIB, 512 * MIB) } else { 0 };
         let needed = quota.saturating_mul(2).saturating_add(log_bytes);
         // A file system keeps up to a tenth of its device for itself.
         if data.total_bytes < needed / 10 * 9 {

@@ -50,9 +50,7 @@ pub(crate) fn watch_of(
         may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
         moving: (moves != Moves::Never)
             .then(|| when_woken(time_to_move(context.clone(), moves, hub.clone()).boxed())),
-        requests: Some(when_woken(
-            forward_requests(context, client, requests, hub).boxed(),
-        )),
+        requests: Some(when_woken(forward_requests(context, client, requests, hub).boxed())),
         responses,
         library,
         ended: false,
@@ -80,9 +78,7 @@ async fn forward_requests(
     while let Some(request) = requests.next().await {
         let request = request?;
         let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
-            hub.request(request)
-                .await
-                .map_err(|_stopped| ClientError::Stopped)?;
+            hub.request(request).await.map_err(|_stopped| ClientError::Stopped)?;
             continue;
         };
         let (actor, permission) = Box::pin(judge_create(&context, &create)).await;
@@ -109,22 +105,14 @@ async fn forward_requests(
 async fn judge_create(context: &ServiceContext, create: &pb::WatchCreateRequest) -> Verdict {
     let _span = context.caller.span.operation("", create);
     // The hub reads an empty key as the lowest one.
-    let key = if create.key.is_empty() {
-        &[0][..]
-    } else {
-        &create.key
-    };
+    let key = if create.key.is_empty() { &[0][..] } else { &create.key };
     let decide = |auth: &Auth, identity: &Identity| {
         if identity.is_outdated {
             return Err(ClientError::AuthOldRevision);
         }
-        Ok(auth
-            .rights(identity.actor.as_ref())?
-            .read(key, &create.range_end)?)
+        Ok(auth.rights(identity.actor.as_ref())?.read(key, &create.range_end)?)
     };
-    context
-        .judge_message("/etcdserverpb.Watch/Watch", create, true, decide)
-        .await
+    context.judge_message("/etcdserverpb.Watch/Watch", create, true, decide).await
 }
 
 /// Returns the error that makes etcd's Go client and its proxy resume their watchers on a new stream.

@@ -47,11 +47,7 @@ pub(super) async fn time_to_move(
     stream: WatchRequests,
 ) -> ClientError {
     let (node, opened) = (&context.node, Instant::now());
-    let peer = context
-        .caller
-        .credentials
-        .as_ref()
-        .and_then(|credentials| credentials.peer());
+    let peer = context.caller.credentials.as_ref().and_then(|credentials| credentials.peer());
     if let Some(peer) = peer {
         peer.returns().stream_opened(opened);
     }
@@ -70,9 +66,8 @@ pub(super) async fn time_to_move(
         let Some(watchers) = stream.resumption(recent_from(node)).await else {
             continue;
         };
-        let is_compacted = watchers
-            .oldest_revision
-            .is_some_and(|oldest| Some(oldest) < node.reader().compacted());
+        let is_compacted =
+            watchers.oldest_revision.is_some_and(|oldest| Some(oldest) < node.reader().compacted());
         let would_be_refused_here = requires_leader && node.status().leader == 0;
         if !may_serve_instead(node, state) || would_be_refused_here || is_compacted || watchers.replays_event
         {
@@ -81,10 +76,8 @@ pub(super) async fn time_to_move(
             }
             continue;
         }
-        let comes_back = peer.is_some_and(|peer| {
-            peer.returns()
-                .streams_keep_coming_back(state.since, Instant::now())
-        });
+        let comes_back =
+            peer.is_some_and(|peer| peer.returns().streams_keep_coming_back(state.since, Instant::now()));
         let has_no_other_member = comes_back && !watchers.is_ahead;
         // A stream that requires a leader has asked for an error rather than silence.
         let could_meet_compaction = !requires_leader
@@ -116,11 +109,7 @@ pub(super) fn moved_starts(context: &ServiceContext, moves: Moves) -> Option<Ran
         .map(|status| status.compacted)
         .min()?;
     // Some other error would have ended a stream that requires a leader, so a compaction may do that too.
-    let first = if moves == Moves::IfLeaderIsKnown {
-        next
-    } else {
-        compacted.max(1)
-    };
+    let first = if moves == Moves::IfLeaderIsKnown { next } else { compacted.max(1) };
     Some(first..=next)
 }
 
@@ -141,8 +130,6 @@ fn voter_statuses(node: &Node) -> impl Iterator<Item = PeerStatus> {
 /// Whether `state` ends a stream that requires a leader and cannot move. With the other causes, the member
 /// may only be catching up.
 fn counts_as_leaderless(node: &Node, state: Inability) -> bool {
-    matches!(
-        state.cause,
-        InabilityCause::NoLeader | InabilityCause::StalledDisk
-    ) && state.since.elapsed() >= leaderless_limit(node)
+    matches!(state.cause, InabilityCause::NoLeader | InabilityCause::StalledDisk)
+        && state.since.elapsed() >= leaderless_limit(node)
 }

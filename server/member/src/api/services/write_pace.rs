@@ -69,8 +69,7 @@ impl WritePace {
     /// member's backlog of waiting requests is.
     pub(super) async fn wait(&self, context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
         // The alarm would refuse the write too, but only at its apply, after it has taken space in the log.
-        self.take_turn(context, cost, &|_| !context.node.disks_are_full())
-            .await
+        self.take_turn(context, cost, &|_| !context.node.disks_are_full()).await
     }
 
     /// Waits until the log may take the part of the entry of `command` that [`WritePace::wait`] has not
@@ -83,11 +82,7 @@ impl WritePace {
         let besides_data = match command {
             Command::Put(_) => 0,
             command => {
-                let data_bytes = if let Command::Txn(txn) = command {
-                    data_bytes(txn)
-                } else {
-                    0
-                };
+                let data_bytes = if let Command::Txn(txn) = command { data_bytes(txn) } else { 0 };
                 codec::logged_bytes(command, context.reader().compresses()).saturating_sub(data_bytes)
             }
         };
@@ -95,8 +90,7 @@ impl WritePace {
         if cost <= UNCHARGED_BYTES_MAX {
             return Ok(());
         }
-        self.take_turn(context, cost, &|rate| cost <= entry_bytes_max(rate))
-            .await
+        self.take_turn(context, cost, &|rate| cost <= entry_bytes_max(rate)).await
     }
 
     /// Charges `cost` bytes and waits for them. `fits` says whether the write is possible at a given rate.
@@ -119,11 +113,7 @@ impl WritePace {
                 return Ok(());
             };
             let (now, put_bytes) = (Instant::now(), context.reader().put_bytes());
-            let bucket = bucket.get_or_insert(Bucket {
-                paid_until: now,
-                put_bytes,
-                prepaid_bytes: 0,
-            });
+            let bucket = bucket.get_or_insert(Bucket { paid_until: now, put_bytes, prepaid_bytes: 0 });
             let wait = bucket.charge(cost, put_bytes, rate.max(RATE_MIN), now);
             if !wait.is_zero() {
                 sleep(wait).await;
@@ -187,11 +177,7 @@ mod tests {
     async fn only_small_writes_overtake_and_only_at_their_share_of_the_rate() {
         let (pace, now) = (WritePace::default(), Instant::now());
         assert!(!pace.try_overtake(SMALL_BYTES_MAX + 1, 800_000, now));
-        let passed = |at| {
-            (0..1000)
-                .take_while(|_| pace.try_overtake(1000, 800_000, at))
-                .count()
-        };
+        let passed = |at| (0..1000).take_while(|_| pace.try_overtake(1000, 800_000, at)).count();
         assert_eq!(
             [0, 0, 100, 9000].map(|millis| passed(now + Duration::from_millis(millis))),
             [50, 0, 10, 50]
@@ -203,11 +189,7 @@ mod tests {
         // 1,000 writes of 100 bytes through each member, at 1,000 bytes per second.
         for (members, pause_millis, seconds_waited) in [(1, 100, 0), (3, 400, 0), (1, 0, 99), (3, 0, 299)] {
             let (mut now, mut waited) = (Instant::now(), Duration::ZERO);
-            let mut bucket = Bucket {
-                paid_until: now,
-                put_bytes: 0,
-                prepaid_bytes: 0,
-            };
+            let mut bucket = Bucket { paid_until: now, put_bytes: 0, prepaid_bytes: 0 };
             for write in 0..1000 {
                 let wait = bucket.charge(100, write * members * 100, 1000, now);
                 waited += wait;

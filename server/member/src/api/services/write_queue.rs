@@ -101,13 +101,7 @@ impl Tally<'_> {
 /// Returns the demand of `command`, or `None` if it never waits. Compactions, alarms and changes of users
 /// never do, because they are how an operator ends an overload.
 fn demand_of(reader: &StoreReader, command: &Command) -> Option<Demand> {
-    let mut tally = Tally {
-        reader,
-        view: None,
-        payload_bytes: 0,
-        operations: 0,
-        keys: 0,
-    };
+    let mut tally = Tally { reader, view: None, payload_bytes: 0, operations: 0, keys: 0 };
     match command {
         Command::Put(put) => tally.add(&put.key, &Bytes::new(), put.value.len(), 0),
         Command::DeleteRange(delete) => tally.add(&delete.key, &delete.range_end, 0, u64::MAX),
@@ -135,11 +129,7 @@ impl ServiceContext {
         let (node, flow) = (&self.node, &self.caller.flow);
         // Mutant: writes are proposed in their order of arrival.
         let is_queued = !flow.is_none() && !kelson_storage::mutant!("unfair-write-order");
-        let demand = if is_queued {
-            demand_of(self.reader(), command)
-        } else {
-            None
-        };
+        let demand = if is_queued { demand_of(self.reader(), command) } else { None };
         let Some(Demand { cost, memory_bytes }) = demand else {
             return Ok(Admitted { node, permit: None });
         };
@@ -150,17 +140,11 @@ impl ServiceContext {
         waiter.bytes += memory_bytes;
         let arrived = self.caller.arrived.unwrap_or_else(Instant::now);
         let timeout = node.request_timeout();
-        match writes
-            .enter(waiter, cost, Some(Patience { arrived, timeout }))
-            .await
-        {
+        match writes.enter(waiter, cost, Some(Patience { arrived, timeout })).await {
             // Without a leader the queue cannot move. "No leader" names that cause, and makes clients try
             // another member.
             Err(_) if arrived.elapsed() >= timeout && node.status().leader == 0 => Err(ClientError::NoLeader),
-            entered => Ok(Admitted {
-                node,
-                permit: Some(entered?),
-            }),
+            entered => Ok(Admitted { node, permit: Some(entered?) }),
         }
     }
 }

@@ -35,11 +35,7 @@ impl Exporter {
             let builder = opentelemetry_otlp::SpanExporter::builder().with_tonic();
             builder.with_channel(endpoint.connect_lazy()).build()?
         };
-        Ok(Self {
-            otlp,
-            runtime,
-            is_failing: AtomicBool::new(false),
-        })
+        Ok(Self { otlp, runtime, is_failing: AtomicBool::new(false) })
     }
 }
 

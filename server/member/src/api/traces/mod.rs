@@ -67,9 +67,7 @@ impl Tracer {
         let roots = Sampler::TraceIdRatioBased(f64::from(settings.rate) / f64::from(RATE_MAX));
         let provider = SdkTracerProvider::builder()
             .with_span_processor(
-                BatchSpanProcessor::builder(exporter)
-                    .with_batch_config(batches.build())
-                    .build(),
+                BatchSpanProcessor::builder(exporter).with_batch_config(batches.build()).build(),
             )
             .with_resource(resource.build())
             .with_sampler(Sampler::ParentBased(Box::new(roots)))
@@ -79,11 +77,7 @@ impl Tracer {
             "sampling-rate" = settings.rate,
             "distributed tracing enabled"
         );
-        Ok(Self {
-            tracer: provider.tracer("kelson"),
-            provider,
-            samples: settings.rate > 0,
-        })
+        Ok(Self { tracer: provider.tracer("kelson"), provider, samples: settings.rate > 0 })
     }
 
     /// Begins the span of a call to the gRPC path `rpc`, below the client's span if `headers` name one.
@@ -93,19 +87,12 @@ impl Tracer {
         }
         let parent = TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
         let name = rpc.trim_start_matches('/');
-        let span = Span::start(
-            &self.tracer,
-            SpanBuilder::from_name(name).with_kind(SpanKind::Server),
-            &parent,
-        );
+        let span =
+            Span::start(&self.tracer, SpanBuilder::from_name(name).with_kind(SpanKind::Server), &parent);
         let (service, method) = name.split_once('/').unwrap_or_default();
         span.set(|| {
-            [
-                ("rpc.system", "grpc"),
-                ("rpc.service", service),
-                ("rpc.method", method),
-            ]
-            .map(|(key, value)| KeyValue::new(key, value))
+            [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)]
+                .map(|(key, value)| KeyValue::new(key, value))
         });
         span
     }
@@ -121,11 +108,7 @@ struct Headers<'h>(&'h HeaderMap);
 
 impl Extractor for Headers<'_> {
     fn get(&self, name: &str) -> Option<&str> {
-        self.0
-            .get(name)
-            .filter(|value| value.len() <= HEADER_BYTES_MAX)?
-            .to_str()
-            .ok()
+        self.0.get(name).filter(|value| value.len() <= HEADER_BYTES_MAX)?.to_str().ok()
     }
 
     fn keys(&self) -> Vec<&str> {

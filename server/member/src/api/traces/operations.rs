@@ -41,39 +41,20 @@ fn describe(rpc: &str, request: &dyn Any) -> Option<(&'static str, Vec<KeyValue>
             KeyValue::new("count_only", range.count_only),
             KeyValue::new("keys_only", range.keys_only),
         ];
-        Some((
-            if rpc.ends_with("Stream") {
-                "range_streaming"
-            } else {
-                "range"
-            },
-            attributes,
-        ))
+        Some((if rpc.ends_with("Stream") { "range_streaming" } else { "range" }, attributes))
     } else if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
         Some(("put", vec![key("key", &put.key)]))
     } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
-        Some((
-            "delete_range",
-            vec![
-                key("range_begin", &delete.key),
-                key("range_end", &delete.range_end),
-            ],
-        ))
+        Some(("delete_range", vec![key("range_begin", &delete.key), key("range_end", &delete.range_end)]))
     } else if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
         Some(("txn", transaction(txn)))
     } else if let Some(compact) = request.downcast_ref::<pb::CompactionRequest>() {
         Some((
             "compact",
-            vec![
-                KeyValue::new("is_physical", compact.physical),
-                KeyValue::new("rev", compact.revision),
-            ],
+            vec![KeyValue::new("is_physical", compact.physical), KeyValue::new("rev", compact.revision)],
         ))
     } else if let Some(grant) = request.downcast_ref::<pb::LeaseGrantRequest>() {
-        Some((
-            "lease_grant",
-            vec![KeyValue::new("id", grant.id), KeyValue::new("ttl", grant.ttl)],
-        ))
+        Some(("lease_grant", vec![KeyValue::new("id", grant.id), KeyValue::new("ttl", grant.ttl)]))
     } else if let Some(revoke) = request.downcast_ref::<pb::LeaseRevokeRequest>() {
         Some(("lease_revoke", vec![KeyValue::new("id", revoke.id)]))
     } else if let Some(renewal) = request.downcast_ref::<pb::LeaseKeepAliveRequest>() {
@@ -104,10 +85,7 @@ fn transaction(txn: &pb::TxnRequest) -> Vec<KeyValue> {
     let is_read_only = operations.all(|op| matches!(op.request, Some(Request::RequestRange(_))));
     let count = |name, count: usize| KeyValue::new(name, count as i64);
     vec![
-        key(
-            "compare_first_key",
-            txn.compare.first().map_or(&[][..], |compare| &compare.key),
-        ),
+        key("compare_first_key", txn.compare.first().map_or(&[][..], |compare| &compare.key)),
         key("success_first_key", first),
         KeyValue::new("success_first_type", kind),
         KeyValue::new("success_first_lease", lease),

@@ -35,8 +35,7 @@ impl Drop for ProposalSpans {
         // A command can be sent again while its first copy is being applied.
         let sent = stages.sent.map(|sent| sent.min(applying));
         let sends = vec![KeyValue::new("sends", i64::from(stages.sends))];
-        self.parent
-            .record("forward", self.began, sent.unwrap_or(now), sends);
+        self.parent.record("forward", self.began, sent.unwrap_or(now), sends);
         if let Some(sent) = sent {
             self.parent.record("commit", sent, applying, Vec::new());
         }

@@ -62,9 +62,7 @@ impl Span {
         let (now, wall) = (Instant::now(), wall_time());
         let time = |at| SystemTime::UNIX_EPOCH + wall.saturating_sub(now.duration_since(at));
         let builder = SpanBuilder::from_name(name).with_start_time(time(from));
-        parent
-            .build(builder.with_attributes(attributes))
-            .end_with_timestamp(time(to));
+        parent.build(builder.with_attributes(attributes)).end_with_timestamp(time(to));
     }
 
     /// Adds attributes, which are computed only if the call is traced.
@@ -80,10 +78,7 @@ impl Span {
         let Some(recording) = &self.0 else { return };
         let mut span = recording.span.lock();
         let code = error.map(ClientError::code);
-        span.set_attribute(KeyValue::new(
-            "rpc.grpc.status_code",
-            code.map_or(0, |code| code as i64),
-        ));
+        span.set_attribute(KeyValue::new("rpc.grpc.status_code", code.map_or(0, |code| code as i64)));
         if let Some(code) = code {
             span.set_status(Status::error(format!("{code:?}")));
         }

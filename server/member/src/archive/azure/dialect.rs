@@ -62,10 +62,7 @@ impl Dialect {
             return Ok(response);
         }
         let (parts, text) = read_text(response, bytes_max).await?;
-        Ok(HttpResponse::from_parts(
-            parts,
-            check(&text).map_err(unusable)?.into(),
-        ))
+        Ok(HttpResponse::from_parts(parts, check(&text).map_err(unusable)?.into()))
     }
 }
 
@@ -140,16 +137,10 @@ mod tests {
 
     #[test]
     fn a_batch_needs_one_result_for_each_deletion() {
-        let parts = |ids: &[u8]| {
-            ids.iter()
-                .map(|id| format!("--b\r\nContent-ID: {id}\r\n\r\n"))
-                .collect::<String>()
-        };
+        let parts =
+            |ids: &[u8]| ids.iter().map(|id| format!("--b\r\nContent-ID: {id}\r\n\r\n")).collect::<String>();
         let is_taken = |ids| checked_results(&parts(ids), &parts(&[0, 1])).is_ok();
-        assert_eq!(
-            [&[1, 0][..], &[0], &[0, 2], &[0, 1, 2]].map(is_taken),
-            [true, false, false, false]
-        );
+        assert_eq!([&[1, 0][..], &[0], &[0, 2], &[0, 1, 2]].map(is_taken), [true, false, false, false]);
     }
 
     /// A store that responds with this status until this time.
@@ -160,10 +151,7 @@ mod tests {
     impl HttpService for Refusing {
         async fn call(&self, _: HttpRequest) -> Result<HttpResponse, HttpError> {
             let status = if Instant::now() < self.1 { self.0 } else { 201 };
-            Ok(http::Response::builder()
-                .status(status)
-                .body(String::new().into())
-                .unwrap())
+            Ok(http::Response::builder().status(status).body(String::new().into()).unwrap())
         }
     }
 

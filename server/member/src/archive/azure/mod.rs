@@ -54,10 +54,8 @@ pub(super) fn build(
     }
     let endpoint = endpoint_of(variables, "AZURE_STORAGE_ENDPOINT")?.unwrap_or(&public_endpoint);
     let credentials = credentials(variables)?;
-    let authority = credentials
-        .iter()
-        .find(|(key, _)| *key == Key::AuthorityHost)
-        .and_then(|(_, value)| *value);
+    let authority =
+        credentials.iter().find(|(key, _)| *key == Key::AuthorityHost).and_then(|(_, value)| *value);
     let prefix = connector.provider.variable_prefix();
     let mut builder = MicrosoftAzureBuilder::new()
         .with_account(account)
@@ -85,11 +83,7 @@ fn credentials(variables: &Variables) -> Result<Vec<(Key, Option<&str>)>, String
         return Ok(vec![(Key::AccessKey, Some(key))]);
     }
     if let Some(file) = value_of(variables, "AZURE_FEDERATED_TOKEN_FILE") {
-        return application(
-            variables,
-            "AZURE_FEDERATED_TOKEN_FILE",
-            (Key::FederatedTokenFile, file),
-        );
+        return application(variables, "AZURE_FEDERATED_TOKEN_FILE", (Key::FederatedTokenFile, file));
     }
     if let Some(secret) = value_of(variables, "AZURE_CLIENT_SECRET") {
         if secret.contains(char::is_control) {
@@ -105,10 +99,7 @@ fn credentials(variables: &Variables) -> Result<Vec<(Key, Option<&str>)>, String
     word_of(variables, "IDENTITY_HEADER")?;
     let endpoint =
         endpoint_of(variables, "IDENTITY_ENDPOINT")?.or(endpoint_of(variables, "AZURE_MSI_ENDPOINT")?);
-    Ok(vec![
-        (Key::MsiEndpoint, endpoint),
-        (Key::ClientId, word_of(variables, "AZURE_CLIENT_ID")?),
-    ])
+    Ok(vec![(Key::MsiEndpoint, endpoint), (Key::ClientId, word_of(variables, "AZURE_CLIENT_ID")?)])
 }
 
 /// Checks the form of a shared access signature. Azure's portal shows that token next to the whole URL, which
@@ -117,7 +108,7 @@ pub fn check_sas_token(token: &str) -> Result<(), String> {
     let pairs = split_sas(token).unwrap_or_default();
     if token.contains("://") || !pairs.iter().any(|(name, _)| name == "sig") {
         return Err(
-            "AZURE_STORAGE_SAS_TOKEN must be the query of a signed URL, such as sv=...&sig=...".to_owned(),
+            "AZURE_STORAGE_SAS_TOKEN must be the query of a signed URL, such as sv=...&sig=...".to_owned()
         );
     }
     Ok(())
@@ -130,10 +121,7 @@ fn application<'v>(
     name: &str,
     (key, proof): (Key, &'v str),
 ) -> Result<Vec<(Key, Option<&'v str>)>, String> {
-    let (client, tenant) = (
-        word_of(variables, "AZURE_CLIENT_ID")?,
-        name_of(variables, "AZURE_TENANT_ID")?,
-    );
+    let (client, tenant) = (word_of(variables, "AZURE_CLIENT_ID")?, name_of(variables, "AZURE_TENANT_ID")?);
     // The library would silently use the machine's identity instead.
     if client.is_none() || tenant.is_none() {
         return Err(format!("{name} needs AZURE_CLIENT_ID and AZURE_TENANT_ID"));
@@ -142,10 +130,7 @@ fn application<'v>(
         (key, Some(proof)),
         (Key::ClientId, client),
         (Key::AuthorityId, tenant),
-        (
-            Key::AuthorityHost,
-            endpoint_of(variables, "AZURE_AUTHORITY_HOST")?,
-        ),
+        (Key::AuthorityHost, endpoint_of(variables, "AZURE_AUTHORITY_HOST")?),
     ])
 }
 

@@ -32,9 +32,8 @@ pub(in crate::archive) struct CredentialFilter(pub HttpClient);
 impl HttpService for CredentialFilter {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let headers = request.headers();
-        let is_form = headers
-            .get(CONTENT_TYPE)
-            .is_some_and(|kind| kind == "application/x-www-form-urlencoded");
+        let is_form =
+            headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "application/x-www-form-urlencoded");
         let asks_for_token =
             is_form || headers.contains_key("metadata") || headers.contains_key("metadata-flavor");
         let secrets = secrets_of(&request, is_form).await?;
@@ -47,9 +46,7 @@ impl HttpService for CredentialFilter {
         let text = match status.is_success() {
             true => checked_token(&text)
                 .map_err(|why| HttpError::new_boxed(HttpErrorKind::Unknown, why.into()))?,
-            false => secrets
-                .iter()
-                .fold(text, |text, secret| text.replace(secret, "[redacted]")),
+            false => secrets.iter().fold(text, |text, secret| text.replace(secret, "[redacted]")),
         };
         Ok(HttpResponse::from_parts(parts, text.into()))
     }
@@ -66,20 +63,13 @@ async fn secrets_of(request: &HttpRequest, is_form: bool) -> Result<Vec<String>,
     for (name, value) in form_urlencoded::parse(parameters.as_bytes()) {
         if SECRET_PARAMETERS.contains(&&*name) {
             let value = value.trim();
-            secrets.extend([
-                form_urlencoded::byte_serialize(value.as_bytes()).collect(),
-                value.to_owned(),
-            ]);
+            secrets.extend([form_urlencoded::byte_serialize(value.as_bytes()).collect(), value.to_owned()]);
         }
     }
     for name in [AUTHORIZATION.as_str(), "x-identity-header"] {
         let value = request.headers().get(name).and_then(|value| value.to_str().ok());
         // An authorization is `Bearer TOKEN` or `SharedKey ACCOUNT:SIGNATURE`.
-        secrets.extend(
-            value
-                .and_then(|value| value.rsplit([' ', ':']).next())
-                .map(str::to_owned),
-        );
+        secrets.extend(value.and_then(|value| value.rsplit([' ', ':']).next()).map(str::to_owned));
     }
     secrets.retain(|secret| !secret.is_empty());
     Ok(secrets)
@@ -95,10 +85,7 @@ fn checked_token(text: &str) -> Result<String, &'static str> {
         );
     }
     let seconds = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
-    if ["expires_in", "expires_on"]
-        .iter()
-        .any(|name| seconds(&response[name]) > Some(EXPIRY_SECONDS_MAX))
-    {
+    if ["expires_in", "expires_on"].iter().any(|name| seconds(&response[name]) > Some(EXPIRY_SECONDS_MAX)) {
         return Err("the token from the identity service has an impossible lifetime");
     }
     // The original could have a field twice, of which only one was checked.

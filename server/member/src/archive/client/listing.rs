@@ -42,9 +42,8 @@ pub(in crate::archive) fn with_usable_names(xml: &str, element: &str) -> String 
     for piece in pieces {
         repaired.push_str(&opening);
         let is_this_element = piece.starts_with(['>', ' ']);
-        let tag = piece
-            .split_once('>')
-            .filter(|(attributes, _)| is_this_element && !attributes.ends_with('/'));
+        let tag =
+            piece.split_once('>').filter(|(attributes, _)| is_this_element && !attributes.ends_with('/'));
         let Some((attributes, piece)) = tag else {
             // The element has no content, or it is another one, such as `KeyCount` for `Key`.
             repaired.push_str(piece);
@@ -52,13 +51,8 @@ pub(in crate::archive) fn with_usable_names(xml: &str, element: &str) -> String 
         };
         let (key, rest) = piece.split_at(piece.find('<').unwrap_or(piece.len()));
         let key = without_controls(key);
-        let segments = key.split('/').map(|segment| {
-            if ["", ".", ".."].contains(&segment) {
-                "?"
-            } else {
-                segment
-            }
-        });
+        let segments =
+            key.split('/').map(|segment| if ["", ".", ".."].contains(&segment) { "?" } else { segment });
         repaired.extend([attributes, ">"]);
         repaired.push_str(&segments.collect::<Vec<_>>().join("/"));
         if key.ends_with(char::is_whitespace) {
@@ -76,9 +70,8 @@ fn without_controls(text: &str) -> String {
     let mut cleaned = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         let (number, rest) = piece.split_once(';').unwrap_or(("", piece));
-        let code = number
-            .strip_prefix('x')
-            .map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
+        let code =
+            number.strip_prefix('x').map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
         match code.ok().and_then(char::from_u32) {
             Some(character) if !character.is_control() => cleaned.push_str(&format!("&#{number};")),
             _ => cleaned.push('?'),

@@ -28,9 +28,7 @@ pub(super) struct MetadataServices {
 impl MetadataServices {
     pub(super) fn new(variables: &Variables) -> Self {
         let url = value_of(variables, "AWS_CONTAINER_CREDENTIALS_FULL_URI");
-        Self {
-            container_url: url.and_then(|url| url.parse().ok()),
-        }
+        Self { container_url: url.and_then(|url| url.parse().ok()) }
     }
 
     /// Whether `request` is for one of them.
@@ -62,11 +60,7 @@ mod tests {
             ("http://service/token", "Metadata", true),
             ("http://service/token", "Metadata-Flavor", true),
             ("http://service/latest/api/token", "accept", true),
-            (
-                "http://service/latest/meta-data/iam/security-credentials/role",
-                "accept",
-                true,
-            ),
+            ("http://service/latest/meta-data/iam/security-credentials/role", "accept", true),
             ("http://169.254.170.2/v2/credentials", "accept", true),
             ("http://agent/v1", "authorization", true),
             ("http://agent/v1-bucket/file", "x-amz-date", false),
@@ -74,11 +68,7 @@ mod tests {
             ("https://sts/?Action=AssumeRoleWithWebIdentity", "accept", false),
             ("https://login/tenant/oauth2/v2.0/token", "accept", false),
         ] {
-            let (request, ()) = http::Request::get(url)
-                .header(header, "1")
-                .body(())
-                .unwrap()
-                .into_parts();
+            let (request, ()) = http::Request::get(url).header(header, "1").body(()).unwrap().into_parts();
             assert_eq!(services.serve(&request), expected, "{url}");
         }
     }

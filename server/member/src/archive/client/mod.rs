@@ -74,14 +74,8 @@ impl Connector {
         let ca_file = value_of(variables, &format!("{prefix}CA_BUNDLE")).map(PathBuf::from);
         let services = MetadataServices::new(variables);
         let connect = Box::new(move |options: &_| {
-            Transport::new(
-                options,
-                prefix,
-                ca_file.as_deref(),
-                services.clone(),
-                link.clone(),
-            )
-            .map(HttpClient::new)
+            Transport::new(options, prefix, ca_file.as_deref(), services.clone(), link.clone())
+                .map(HttpClient::new)
         });
         (Self { provider, connect }, traffic)
     }
@@ -105,10 +99,8 @@ impl fmt::Debug for Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        (self.connect)(options).map_err(|why| object_store::Error::Generic {
-            store: self.provider.name(),
-            source: why.into(),
-        })
+        (self.connect)(options)
+            .map_err(|why| object_store::Error::Generic { store: self.provider.name(), source: why.into() })
     }
 }
 
@@ -124,11 +116,7 @@ pub(super) fn retries(user: User) -> RetryConfig {
         User::Tool(_) => RetryConfig {
             max_retries: 1000,
             retry_timeout: TOOL_PATIENCE,
-            backoff: BackoffConfig {
-                max_backoff: TOOL_PAUSE_MAX,
-                base: 3.0,
-                ..BackoffConfig::default()
-            },
+            backoff: BackoffConfig { max_backoff: TOOL_PAUSE_MAX, base: 3.0, ..BackoffConfig::default() },
         },
     }
 }

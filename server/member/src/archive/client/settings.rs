@@ -25,9 +25,9 @@ pub(in crate::archive) fn word_of<'v>(
         Some(value) if value.len() > VALUE_BYTES_MAX => {
             Err(format!("{name} is longer than {VALUE_BYTES_MAX} bytes"))
         }
-        Some(value) if !is_word(value) => Err(format!(
-            "{name} has a quote, a space, a line break or another odd character"
-        )),
+        Some(value) if !is_word(value) => {
+            Err(format!("{name} has a quote, a space, a line break or another odd character"))
+        }
         value => Ok(value),
     }
 }
@@ -55,28 +55,18 @@ pub(in crate::archive) fn client_options(
 ) -> ClientOptions {
     let mut options = ClientOptions::new();
     for (name, value) in variables.iter().filter(|(_, value)| !value.is_empty()) {
-        let key = name
-            .strip_prefix(prefix)
-            .and_then(|key| key.to_ascii_lowercase().parse().ok());
+        let key = name.strip_prefix(prefix).and_then(|key| key.to_ascii_lowercase().parse().ok());
         // A content type goes into a header unchecked, and no reader of an archive uses it.
         if let Some(key) = key.filter(|key| *key != ClientConfigKey::DefaultContentType) {
             options = options.with_config(key, value);
         }
     }
-    options.with_allow_http(
-        endpoints
-            .iter()
-            .flatten()
-            .any(|url| scheme_of(url) == Some(Scheme::Http)),
-    )
+    options.with_allow_http(endpoints.iter().flatten().any(|url| scheme_of(url) == Some(Scheme::Http)))
 }
 
 /// Whether `text` is printable ASCII without spaces and quotes, as every key and token is.
 pub(super) fn is_word(text: &str) -> bool {
-    !text.is_empty()
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte))
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte))
 }
 
 /// Whether the library takes `value` for true.
@@ -100,10 +90,7 @@ pub(in crate::archive) fn is_url(text: &str) -> bool {
 /// Returns the scheme of `endpoint`; `None` unless it is a URL to which a path can be added.
 pub(in crate::archive) fn scheme_of(endpoint: &str) -> Option<Scheme> {
     // The library parses it both ways.
-    let (uri, url) = (
-        endpoint.parse::<http::Uri>().ok()?,
-        url::Url::parse(endpoint).ok()?,
-    );
+    let (uri, url) = (endpoint.parse::<http::Uri>().ok()?, url::Url::parse(endpoint).ok()?);
     let authority = uri.authority()?;
     let port = authority.as_str().strip_prefix(authority.host())?;
     let is_plain = !authority.host().is_empty() && (port.is_empty() || authority.port_u16().is_some());

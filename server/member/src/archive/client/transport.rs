@@ -46,10 +46,7 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(notify: Option<fn(&str)>) -> Self {
-        Self {
-            notify,
-            ..Self::default()
-        }
+        Self { notify, ..Self::default() }
     }
 
     fn notice(&self, what: &dyn std::fmt::Display) {
@@ -117,14 +114,9 @@ impl Transport {
         let is_set = |key| text(key).is_some_and(|value| is_true(&value));
         let time = |key: ClientConfigKey| {
             let time = humantime::parse_duration(&text(key).unwrap_or_default()).ok();
-            let time = time
-                .filter(|time| !time.is_zero())
-                .map(|time| time.min(TIME_LIMIT_MAX));
+            let time = time.filter(|time| !time.is_zero()).map(|time| time.min(TIME_LIMIT_MAX));
             time.ok_or_else(|| {
-                format!(
-                    "{prefix}{} must be a duration such as 30s",
-                    key.as_ref().to_uppercase()
-                )
+                format!("{prefix}{} must be a duration such as 30s", key.as_ref().to_uppercase())
             })
         };
         let tls = outside::client_config(&outside::Roots {
@@ -151,10 +143,7 @@ impl Transport {
         }
         Ok(Self {
             client: builder.build().map_err(|error| error.to_string())?,
-            direct_client: new_builder()
-                .no_proxy()
-                .build()
-                .map_err(|error| error.to_string())?,
+            direct_client: new_builder().no_proxy().build().map_err(|error| error.to_string())?,
             metadata_services,
             silence_max: time(ClientConfigKey::Timeout)?,
             link,
@@ -180,17 +169,13 @@ impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
         let content = body.collect().await?.to_bytes();
-        let (is_get, url) = (
-            parts.method == http::Method::GET,
-            url::Url::parse(&parts.uri.to_string()).ok(),
-        );
+        let (is_get, url) = (parts.method == http::Method::GET, url::Url::parse(&parts.uri.to_string()).ok());
         let client = match self.metadata_services.serve(&parts) {
             true => &self.direct_client,
             false => &self.client,
         };
-        let mut request = client
-            .request(parts.method.clone(), parts.uri.to_string())
-            .headers(parts.headers.clone());
+        let mut request =
+            client.request(parts.method.clone(), parts.uri.to_string()).headers(parts.headers.clone());
         let deadline = Arc::new(Mutex::new(Instant::now() + self.silence_max));
         if !content.is_empty() && !parts.headers.contains_key(CONTENT_LENGTH) {
             request = request.header(CONTENT_LENGTH, content.len());

@@ -63,11 +63,7 @@ impl CredentialFile {
     fn parse(text: String, path: Option<&str>, origin: String) -> Result<Self, String> {
         let json = serde_json::from_str(&text).ok().filter(Value::is_object);
         let json = json.ok_or_else(|| format!("{origin} is not a JSON object"))?;
-        let field = |name: &str| {
-            json[name]
-                .as_str()
-                .ok_or_else(|| format!("{origin} has no {name}"))
-        };
+        let field = |name: &str| json[name].as_str().ok_or_else(|| format!("{origin} has no {name}"));
         let kind = match (field("type")?, path) {
             ("service_account", _) => {
                 field("private_key_id").and(field("client_email"))?;
@@ -76,29 +72,16 @@ impl CredentialFile {
                 Kind::ServiceAccount
             }
             ("authorized_user", Some(path)) => {
-                field("client_id")
-                    .and(field("client_secret"))
-                    .and(field("refresh_token"))?;
-                Kind::Login {
-                    path: path.to_owned(),
-                }
+                field("client_id").and(field("client_secret")).and(field("refresh_token"))?;
+                Kind::Login { path: path.to_owned() }
             }
             ("authorized_user", None) => return Err(format!("{origin} must be a service account's key")),
             _ => Kind::Unsupported,
         };
-        let endpoint = json["gcs_base_url"]
-            .as_str()
-            .map(|url| url.trim_end_matches('/').to_owned());
+        let endpoint = json["gcs_base_url"].as_str().map(|url| url.trim_end_matches('/').to_owned());
         if endpoint.as_deref().is_some_and(|url| scheme_of(url).is_none()) {
-            return Err(format!(
-                "the gcs_base_url of {origin} must be an http or https URL"
-            ));
+            return Err(format!("the gcs_base_url of {origin} must be an http or https URL"));
         }
-        Ok(Self {
-            kind,
-            text,
-            origin,
-            endpoint,
-        })
+        Ok(Self { kind, text, origin, endpoint })
     }
 }

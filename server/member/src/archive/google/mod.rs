@@ -54,23 +54,13 @@ pub(super) fn build(
     if let Some(endpoint) = &endpoint {
         builder = builder.with_base_url(endpoint);
     }
-    let options = client_options(
-        variables,
-        connector.provider.variable_prefix(),
-        &[endpoint.as_deref()],
-    );
+    let options = client_options(variables, connector.provider.variable_prefix(), &[endpoint.as_deref()]);
     // Without AWS credentials, the dialect signs nothing.
-    let addressing = Arc::new(Addressing {
-        is_path_only: true,
-        ..Addressing::default()
-    });
-    let connector = connector.wrapped(CredentialFilter).wrapped(move |inner| Dialect {
-        inner,
-        addressing: addressing.clone(),
-    });
-    let builder = builder
-        .with_client_options(options)
-        .with_http_connector(connector);
+    let addressing = Arc::new(Addressing { is_path_only: true, ..Addressing::default() });
+    let connector = connector
+        .wrapped(CredentialFilter)
+        .wrapped(move |inner| Dialect { inner, addressing: addressing.clone() });
+    let builder = builder.with_client_options(options).with_http_connector(connector);
     builder.build().map_err(|error| error.to_string())
 }
 
@@ -81,17 +71,12 @@ fn credential_file(variables: &Variables) -> Result<Option<CredentialFile>, Stri
     }
     let login = value_of(variables, "HOME").map(|home| Path::new(home).join(LOGIN_FILE));
     let login = login.filter(|path| path.exists());
-    login
-        .map(|path| CredentialFile::read(&path.to_string_lossy(), format!("~/{LOGIN_FILE}")))
-        .transpose()
+    login.map(|path| CredentialFile::read(&path.to_string_lossy(), format!("~/{LOGIN_FILE}"))).transpose()
 }
 
 /// Refuses an address of the metadata service over which the library would panic. That includes an empty one.
 fn check_metadata_addresses(variables: &Variables) -> Result<(), String> {
-    for (name, address) in variables
-        .iter()
-        .filter(|(name, _)| METADATA_VARIABLES.contains(&name.as_str()))
-    {
+    for (name, address) in variables.iter().filter(|(name, _)| METADATA_VARIABLES.contains(&name.as_str())) {
         word_of(variables, name)?;
         if address.contains('/') || scheme_of(&format!("http://{address}/")).is_none() {
             return Err(format!("{name} must be a host, with or without a port"));

@@ -47,19 +47,12 @@ impl Archiver {
         let tables = store.tables();
         let export = spawn_blocking(move || Export::pin(tables)).await?;
         let export = export.map_err(|fault| self.export_failed(fault.into()))?;
-        let pinned = export
-            .timeline()
-            .filter(|pinned| pinned.id == timeline)
-            .ok_or_else(changed)?;
+        let pinned = export.timeline().filter(|pinned| pinned.id == timeline).ok_or_else(changed)?;
         let at = Boundary::new(export.position().index, 0, export.revision(), pinned.time_ms)
             .ok_or_else(changed)?;
         let sealed = async {
             loop {
-                if let Some(end) = store
-                    .feed()
-                    .boundary_after(timeline, at.index)
-                    .ok_or_else(changed)?
-                {
+                if let Some(end) = store.feed().boundary_after(timeline, at.index).ok_or_else(changed)? {
                     return Ok::<_, io::Error>(end);
                 }
                 hold.check()?;
@@ -69,25 +62,14 @@ impl Archiver {
             }
         };
         let end = timeout(self.rules.seconds(SEAL_SECONDS), sealed).await;
-        let segment_end = end
-            .map_err(|_| io::Error::other("the cluster has no quorum"))??
-            .state();
-        let base = Base {
-            timeline,
-            at,
-            segment_end,
-        };
+        let segment_end = end.map_err(|_| io::Error::other("the cluster has no quorum"))??.state();
+        let base = Base { timeline, at, segment_end };
 
         let (content, recipients) = (Content::Base(base), self.recipients.clone());
         let name = content.name(recipients.encrypts());
         let (sender, mut full_parts) = mpsc::channel(1);
-        let parts = Parts {
-            part: Vec::new(),
-            part_bytes: PART_BYTES_MIN,
-            sender,
-            runtime: Handle::current(),
-            hold,
-        };
+        let parts =
+            Parts { part: Vec::new(), part_bytes: PART_BYTES_MIN, sender, runtime: Handle::current(), hold };
         // Retry at normal thread priority: the failed attempt may have been so slow that client writes used
         // up the space.
         let is_polite = !self.has_base_failed.load(Ordering::Relaxed);
@@ -101,9 +83,7 @@ impl Archiver {
         });
         let last_part = async { producer.await?.map_err(|error| self.export_failed(error)) };
         let parts = stream::poll_fn(move |context| full_parts.poll_recv(context));
-        self.bucket
-            .put_parts(&name, parts.map(Ok).chain(stream::once(last_part)).boxed())
-            .await?;
+        self.bucket.put_parts(&name, parts.map(Ok).chain(stream::once(last_part)).boxed()).await?;
         Ok(base)
     }
 
@@ -141,11 +121,7 @@ fn produce(
     };
     let export = export.measure(&mut |_| step())?;
     parts.part_bytes = part_bytes(export.bytes());
-    let mut output = Stepping {
-        output: Packer::new(parts, label, recipients)?,
-        step,
-        bytes: 0,
-    };
+    let mut output = Stepping { output: Packer::new(parts, label, recipients)?, step, bytes: 0 };
     export.write(&mut output)?;
     Ok(output.output.finish()?.part.into())
 }

@@ -72,11 +72,7 @@ impl ArchiveMetrics {
         let mut progress = self.progress.lock();
         if progress.newest_ms != newest_ms {
             let changed = Some(Instant::now());
-            *progress = Progress {
-                changed,
-                newest_ms,
-                error: None,
-            };
+            *progress = Progress { changed, newest_ms, error: None };
         }
     }
 
@@ -114,9 +110,7 @@ impl ArchiveMetrics {
     /// leader's clock that is ahead cannot keep it at 0. It is `None` if the member does not archive.
     pub(crate) fn age(&self, now: Duration) -> Option<Duration> {
         let progress = self.progress.lock();
-        let by_clock = progress
-            .newest_ms
-            .map(|newest| now.saturating_sub(Duration::from_millis(newest)));
+        let by_clock = progress.newest_ms.map(|newest| now.saturating_sub(Duration::from_millis(newest)));
         Some(progress.changed?.elapsed().max(by_clock.unwrap_or_default()))
     }
 }

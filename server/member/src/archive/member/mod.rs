@@ -190,9 +190,7 @@ impl Archiver {
             for action in machine.step(&view) {
                 self.start(action, &mut running, &mut warned);
             }
-            self.metrics
-                .queue_bytes
-                .store(machine.queue_bytes() as u64, Ordering::Relaxed);
+            self.metrics.queue_bytes.store(machine.queue_bytes() as u64, Ordering::Relaxed);
             match machine.ending(&view) {
                 None => {}
                 Some(Ending::Archived) => return,
@@ -238,30 +236,19 @@ impl Archiver {
                 running.0[Slot::Upkeep as usize] = upkeep.map(|upkeep| self.upkeep(upkeep).boxed());
                 return;
             }
-            Action::Seal {
-                timeline,
-                after,
-                archived,
-            } => {
+            Action::Seal { timeline, after, archived } => {
                 let sealing = self.propose_seal(timeline, after, archived);
                 (Slot::Seal, sealing.map(|()| Outcome::Sealed).boxed())
             }
             Action::Pack(span, records) => {
                 let packing = self.pack(span, records);
-                (
-                    Slot::Pack,
-                    packing
-                        .map(move |file| Outcome::Packed(span, work::text(file)))
-                        .boxed(),
-                )
+                (Slot::Pack, packing.map(move |file| Outcome::Packed(span, work::text(file))).boxed())
             }
             Action::Upload { span, body, is_first } => {
                 let uploading = self.upload(span, body, is_first);
                 (
                     Slot::Upload,
-                    uploading
-                        .map(move |result| Outcome::Uploaded(span, work::text(result)))
-                        .boxed(),
+                    uploading.map(move |result| Outcome::Uploaded(span, work::text(result))).boxed(),
                 )
             }
             Action::UploadTail => {
@@ -280,26 +267,17 @@ impl Archiver {
                 self.metrics.failed(task, &error);
                 if warned.is_none_or(|at| at.elapsed() >= self.rules.seconds(WARNING_SECONDS)) {
                     *warned = Some(Instant::now());
-                    warn!(
-                        action = task.action(),
-                        error, "cannot use the archive; trying again"
-                    );
+                    warn!(action = task.action(), error, "cannot use the archive; trying again");
                 }
             }
             Report::Works(task) => self.metrics.works(task),
             Report::RestorableUntil { time_ms } => self.metrics.restorable_until(time_ms),
             Report::Verified { timeline } => info!(timeline = name::directory(timeline), "archiving changes"),
-            Report::Leaving {
-                timeline,
-                is_proven: true,
-            } => warn!(
+            Report::Leaving { timeline, is_proven: true } => warn!(
                 timeline = name::directory(timeline),
                 "the archive's timeline has changes that this cluster has not made; keeping it, and beginning another"
             ),
-            Report::Leaving {
-                timeline,
-                is_proven: false,
-            } => warn!(
+            Report::Leaving { timeline, is_proven: false } => warn!(
                 timeline = name::directory(timeline),
                 "the archive's timeline may have changes that this cluster has not made; keeping it, and beginning another"
             ),

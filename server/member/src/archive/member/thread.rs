@@ -48,10 +48,7 @@ impl ArchiveThread {
         faults: mpsc::UnboundedSender<Fault>,
     ) -> io::Result<Self> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime
-            .enable_all()
-            .thread_name("kelson-archive")
-            .max_blocking_threads(BLOCKING_THREADS_MAX);
+        runtime.enable_all().thread_name("kelson-archive").max_blocking_threads(BLOCKING_THREADS_MAX);
         let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
         let (stopped, aborted) = (stop.clone(), abort.clone());
         let (ending, ended) = oneshot::channel::<()>();
@@ -64,9 +61,7 @@ impl ArchiveThread {
                     Err(error) => {
                         tracing::error!(url = %location, %error, "cannot set up the archive's client");
                         metrics.failed(Task::SetUp, &error.to_string());
-                        stopped
-                            .run_until_cancelled(tokio::time::sleep(SETUP_PAUSE))
-                            .await?;
+                        stopped.run_until_cancelled(tokio::time::sleep(SETUP_PAUSE)).await?;
                     }
                 }
             };
@@ -74,14 +69,8 @@ impl ArchiveThread {
                 tracing::warn!(remark, "some of the archive's credentials have no effect");
             }
             let memory = memory_in(memory_file, &location);
-            let archiver = Archiver::new(
-                (node, Executor::default()),
-                bucket,
-                options,
-                memory,
-                metrics,
-                faults,
-            );
+            let archiver =
+                Archiver::new((node, Executor::default()), bucket, options, memory, metrics, faults);
             archiver.run(stopped.cancelled()).await;
             Some(())
         };
@@ -94,14 +83,8 @@ impl ArchiveThread {
             }
             Err(error) => tracing::error!(%error, "cannot start the archive's runtime"),
         };
-        std::thread::Builder::new()
-            .name("kelson-archive".to_owned())
-            .spawn(run)?;
-        Ok(Self {
-            stop,
-            _abort: abort.drop_guard(),
-            ended,
-        })
+        std::thread::Builder::new().name("kelson-archive".to_owned()).spawn(run)?;
+        Ok(Self { stop, _abort: abort.drop_guard(), ended })
     }
 
     /// Uploads the last changes and stops, at the latest after 10 s without progress.
@@ -132,9 +115,5 @@ fn memory_in(file: PathBuf, location: &Location) -> Memory {
             tracing::warn!(%error, file = MEMORY_FILE, "cannot record where the archive ends; a crash can begin a new timeline");
         }
     };
-    Memory {
-        url: location.to_string(),
-        saved,
-        save: Arc::new(save),
-    }
+    Memory { url: location.to_string(), saved, save: Arc::new(save) }
 }

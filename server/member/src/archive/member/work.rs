@@ -25,12 +25,7 @@ impl Archiver {
     /// Proposes to end the segment that begins after the log index `after`. `archived` is the last index of
     /// the newest segment that this member has found in the bucket.
     pub(super) async fn propose_seal(&self, timeline: u64, after: u64, archived: u64) {
-        self.propose(TimelineChange::Seal {
-            timeline,
-            after,
-            archived,
-        })
-        .await;
+        self.propose(TimelineChange::Seal { timeline, after, archived }).await;
     }
 
     /// Proposes `change`, and ignores the result. Several members propose the same change, so it can take
@@ -163,12 +158,7 @@ impl Archiver {
         match upkeep {
             Upkeep::Begin { replaces } => {
                 let (id, time_ms) = (self.executor.random().max(1), self.executor.unix_micros() / 1000);
-                self.propose(TimelineChange::Begin {
-                    id,
-                    replaces,
-                    time_ms,
-                })
-                .await;
+                self.propose(TimelineChange::Begin { id, replaces, time_ms }).await;
                 Outcome::Begun
             }
             Upkeep::List { timeline } => Outcome::Listed(text(self.list(timeline).await)),
@@ -202,9 +192,7 @@ impl Archiver {
         let passed = listing.ends().filter_map(compare).collect();
         let is_current = store.timeline().is_some_and(|current| current.id == timeline);
         let members = self.node.members();
-        let peers = members
-            .iter()
-            .filter_map(|member| self.node.peer_status(member.id));
+        let peers = members.iter().filter_map(|member| self.node.peer_status(member.id));
         Ok(Box::new(Findings {
             passed: (is_fresh && is_current).then_some(passed),
             has_peers: members.len() > 1,

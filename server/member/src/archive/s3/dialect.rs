@@ -93,11 +93,7 @@ impl HttpService for Dialect {
             if parts.status.is_success() && !text.contains("ListBucketResult") {
                 return Err(unusable("the response is no listing"));
             }
-            let refuses_path = || {
-                PATH_REFUSALS
-                    .iter()
-                    .any(|words| text.to_lowercase().contains(words))
-            };
+            let refuses_path = || PATH_REFUSALS.iter().any(|words| text.to_lowercase().contains(words));
             if was_virtual
                 || self.addressing.is_path_only
                 || !parts.status.is_client_error()
@@ -107,10 +103,7 @@ impl HttpService for Dialect {
                     true => paging::with_token(&text, &query).map_err(unusable)?,
                     false => text,
                 };
-                return Ok(HttpResponse::from_parts(
-                    parts,
-                    with_usable_names(&page, "Key").into(),
-                ));
+                return Ok(HttpResponse::from_parts(parts, with_usable_names(&page, "Key").into()));
             }
             self.addressing.is_virtual.store(true, Ordering::Relaxed);
         }
@@ -132,9 +125,7 @@ impl Dialect {
         if request.method() == Method::PUT && request.body().content_length() > 0 && !is_express {
             let content = request.body().clone().collect().await?.to_bytes();
             let checksum = HeaderValue::try_from(STANDARD.encode(Md5::digest(&content)));
-            request
-                .headers_mut()
-                .insert("content-md5", checksum.expect("base64 is ASCII"));
+            request.headers_mut().insert("content-md5", checksum.expect("base64 is ASCII"));
             *request.body_mut() = content.into();
             has_changed = true;
         }
@@ -151,10 +142,8 @@ impl Dialect {
             return Ok(());
         };
         let credential = credentials.get_credential().await?;
-        let is_unsigned = request
-            .headers()
-            .get("x-amz-content-sha256")
-            .is_some_and(|hash| hash == "UNSIGNED-PAYLOAD");
+        let is_unsigned =
+            request.headers().get("x-amz-content-sha256").is_some_and(|hash| hash == "UNSIGNED-PAYLOAD");
         AwsAuthorizer::new(&credential, "s3", &self.addressing.region)
             .with_sign_payload(!is_unsigned)
             .try_authorize(request, None)
@@ -179,11 +168,7 @@ async fn as_word(response: HttpResponse) -> Result<HttpResponse, HttpError> {
 /// moved.
 fn virtual_hosted(uri: &Uri, bucket: &str) -> Option<Uri> {
     let rest = uri.path().strip_prefix('/')?.strip_prefix(bucket)?;
-    let key = if rest.is_empty() {
-        rest
-    } else {
-        rest.strip_prefix('/')?
-    };
+    let key = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let moved = format!("{}://{bucket}.{}/{key}{query}", uri.scheme()?, uri.authority()?);
     url::Url::parse(&moved).ok()?;

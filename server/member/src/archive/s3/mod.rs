@@ -29,38 +29,23 @@ pub(super) fn build(
     connector: Connector,
 ) -> Result<AmazonS3, String> {
     let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
-    for (name, value) in variables
-        .iter()
-        .filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
+    for (name, value) in
+        variables.iter().filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
     {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, value);
         }
     }
-    let region = builder
-        .get_config_value(&Key::Region)
-        .unwrap_or_else(|| "us-east-1".to_owned());
+    let region = builder.get_config_value(&Key::Region).unwrap_or_else(|| "us-east-1".to_owned());
     if check(&builder, bucket, &region)? == Scheme::Http {
         builder = builder.with_allow_http(true);
     }
-    let addressing = Arc::new(Addressing {
-        bucket: bucket.to_owned(),
-        region,
-        ..Addressing::default()
-    });
+    let addressing = Arc::new(Addressing { bucket: bucket.to_owned(), region, ..Addressing::default() });
     let shared = addressing.clone();
-    let connector = connector.wrapped(move |inner| Dialect {
-        inner,
-        addressing: shared.clone(),
-    });
+    let connector = connector.wrapped(move |inner| Dialect { inner, addressing: shared.clone() });
     let builder = builder.with_bucket_name(bucket).with_retry(retries(user));
-    let store = builder
-        .with_http_connector(connector)
-        .build()
-        .map_err(|error| error.to_string())?;
-    addressing
-        .credentials
-        .get_or_init(|| Arc::downgrade(store.credentials()));
+    let store = builder.with_http_connector(connector).build().map_err(|error| error.to_string())?;
+    addressing.credentials.get_or_init(|| Arc::downgrade(store.credentials()));
     Ok(store)
 }
 
@@ -74,9 +59,7 @@ fn check(builder: &AmazonS3Builder, bucket: &str, region: &str) -> Result<Scheme
         (Key::Region, "AWS_REGION"),
     ] {
         if value(key).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(format!(
-                "{name} has a space, a line break or another odd character"
-            ));
+            return Err(format!("{name} has a space, a line break or another odd character"));
         }
     }
     // Some stores allow spaces in a secret.

@@ -39,18 +39,15 @@ pub(super) fn with_token(page: &str, query: &str) -> Result<String, &'static str
     if !is_truncated {
         return Ok(page);
     }
-    let marker = elements(&page, "Key")
-        .last()
-        .ok_or("the listing is truncated, and has no name to continue from")?;
+    let marker =
+        elements(&page, "Key").last().ok_or("the listing is truncated, and has no name to continue from")?;
     let previous = sent.as_deref().and_then(|token| token.strip_prefix(MARKER_TOKEN));
     if previous.is_some_and(|previous| marker <= previous) {
         return Err("the listing is truncated, and the store does not continue it");
     }
     check_cursor(marker, previous)?;
     let (content, closing) = page.split_at(page.rfind('<').unwrap_or_default());
-    Ok(format!(
-        "{content}<NextContinuationToken>{MARKER_TOKEN}{marker}</NextContinuationToken>{closing}"
-    ))
+    Ok(format!("{content}<NextContinuationToken>{MARKER_TOKEN}{marker}</NextContinuationToken>{closing}"))
 }
 
 /// Returns `uri` with a marker in place of a token from [`with_token`]; `None` if it has no such token.

@@ -48,19 +48,12 @@ fn open(
     variables: &[(&str, &str)],
     respond: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static,
 ) -> (Result<AmazonS3, String>, Arc<Mutex<Vec<Request>>>) {
-    let mock = Mock {
-        respond: Arc::new(respond),
-        requests: Arc::default(),
-    };
-    let variables: Vec<_> = variables
-        .iter()
-        .map(|(name, value)| (name.to_string(), value.to_string()))
-        .collect();
+    let mock = Mock { respond: Arc::new(respond), requests: Arc::default() };
+    let variables: Vec<_> =
+        variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let requests = mock.requests.clone();
-    let connector = Connector {
-        provider: Provider::S3,
-        connect: Box::new(move |_| Ok(HttpClient::new(mock.clone()))),
-    };
+    let connector =
+        Connector { provider: Provider::S3, connect: Box::new(move |_| Ok(HttpClient::new(mock.clone()))) };
     (build("bucket", &variables, User::Member, connector), requests)
 }
 
@@ -70,25 +63,15 @@ fn page(keys: &[&str]) -> String {
             "<Contents><Key>{key}</Key><Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
         )
     };
-    format!(
-        "<ListBucketResult>{}</ListBucketResult>",
-        keys.iter().map(row).collect::<String>()
-    )
+    format!("<ListBucketResult>{}</ListBucketResult>", keys.iter().map(row).collect::<String>())
 }
 
 async fn names(store: &AmazonS3) -> object_store::Result<Vec<String>> {
-    store
-        .list(None)
-        .map_ok(|file| file.location.to_string())
-        .try_collect()
-        .await
+    store.list(None).map_ok(|file| file.location.to_string()).try_collect().await
 }
 
 fn header<'a>(request: &'a Request, name: &str) -> &'a str {
-    request
-        .headers()
-        .get(name)
-        .map_or("", |value| value.to_str().unwrap())
+    request.headers().get(name).map_or("", |value| value.to_str().unwrap())
 }
 
 #[tokio::test]
@@ -105,12 +88,7 @@ async fn uploads_have_a_signed_md5_and_no_newer_checksum_and_files_are_deleted_s
     let methods: Vec<_> = requests.iter().map(|request| request.method().as_str()).collect();
     assert_eq!(methods, ["PUT", "POST", "PUT", "POST", "DELETE"]);
     for request in requests.iter() {
-        assert!(
-            !request
-                .headers()
-                .keys()
-                .any(|name| name.as_str().contains("checksum"))
-        );
+        assert!(!request.headers().keys().any(|name| name.as_str().contains("checksum")));
         if request.method() == Method::PUT {
             // The digest of "abc" in RFC 1321.
             assert_eq!(header(request, "content-md5"), "kAFQmDzST7DWlj99KOF/cg==");
@@ -122,28 +100,18 @@ async fn uploads_have_a_signed_md5_and_no_newer_checksum_and_files_are_deleted_s
 
 #[tokio::test]
 async fn a_store_that_refuses_the_bucket_in_the_path_gets_it_in_the_host_name() {
-    for (code, is_switched) in [
-        ("SecondLevelDomainForbidden", true),
-        ("PathStyleDomainForbidden", true),
-        ("AccessDenied", false),
-    ] {
-        let (store, requests) = open(&[STATIC[0], STATIC[1], ENDPOINT], move |request| {
-            match request.uri().host() {
+    for (code, is_switched) in
+        [("SecondLevelDomainForbidden", true), ("PathStyleDomainForbidden", true), ("AccessDenied", false)]
+    {
+        let (store, requests) =
+            open(&[STATIC[0], STATIC[1], ENDPOINT], move |request| match request.uri().host() {
                 Some("bucket.store.invalid") => (200, page(&["a"])),
                 _ => (403, format!("<Error><Code>{code}</Code></Error>")),
-            }
-        });
+            });
         let store = store.unwrap();
         assert_eq!(names(&store).await.is_ok(), is_switched);
-        assert_eq!(
-            store.put(&Path::from("bucket/b"), "".into()).await.is_ok(),
-            is_switched
-        );
-        let path = if is_switched {
-            "/bucket/b"
-        } else {
-            "/bucket/bucket/b"
-        };
+        assert_eq!(store.put(&Path::from("bucket/b"), "".into()).await.is_ok(), is_switched);
+        let path = if is_switched { "/bucket/b" } else { "/bucket/bucket/b" };
         assert_eq!(requests.lock().last().unwrap().uri().path(), path);
     }
 }
@@ -170,14 +138,8 @@ async fn temporary_credentials_are_replaced_when_they_expire() {
     let token = tempfile::NamedTempFile::new().unwrap();
     let variables = [
         ENDPOINT,
-        (
-            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-            "http://credentials.invalid/",
-        ),
-        (
-            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-            token.path().to_str().unwrap(),
-        ),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://credentials.invalid/"),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap()),
     ];
     // The first ones have expired by the time that they are used again.
     let issued = Mutex::new(0);
@@ -190,20 +152,14 @@ async fn temporary_credentials_are_replaced_when_they_expire() {
         let year = if *issued == 1 { 2001 } else { 2999 };
         let keys =
             format!(r#""AccessKeyId":"id{issued}","SecretAccessKey":"secret","Token":"token{issued}""#);
-        (
-            200,
-            format!(r#"{{{keys},"Expiration":"{year}-01-01T00:00:00Z"}}"#),
-        )
+        (200, format!(r#"{{{keys},"Expiration":"{year}-01-01T00:00:00Z"}}"#))
     });
     let store = store.unwrap();
     names(&store).await.unwrap();
     store.put(&Path::from("file"), "abc".into()).await.unwrap();
     names(&store).await.unwrap();
     let requests = requests.lock();
-    let tokens: Vec<_> = requests
-        .iter()
-        .map(|request| header(request, "x-amz-security-token"))
-        .collect();
+    let tokens: Vec<_> = requests.iter().map(|request| header(request, "x-amz-security-token")).collect();
     assert_eq!(tokens, ["", "token1", "", "token2", "token2"]);
     assert!(header(&requests[3], "authorization").contains("Credential=id2/"));
 }
@@ -216,22 +172,13 @@ async fn no_value_of_a_variable_panics() {
         &STATIC,
         &[STATIC[0], STATIC[1], ENDPOINT],
         &[STATIC[0], STATIC[1], ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true")],
-        &[
-            ENDPOINT,
-            ("AWS_WEB_IDENTITY_TOKEN_FILE", file),
-            ("AWS_ROLE_ARN", "role"),
-        ],
+        &[ENDPOINT, ("AWS_WEB_IDENTITY_TOKEN_FILE", file), ("AWS_ROLE_ARN", "role")],
         &[
             ENDPOINT,
             ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file),
             ("AWS_METADATA_ENDPOINT", "http://m.invalid"),
         ],
-        &[
-            STATIC[0],
-            STATIC[1],
-            ENDPOINT,
-            ("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms"),
-        ],
+        &[STATIC[0], STATIC[1], ENDPOINT, ("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms")],
     ];
     let variables = "ACCESS_KEY_ID SECRET_ACCESS_KEY SESSION_TOKEN REGION DEFAULT_REGION BUCKET ENDPOINT_URL ENDPOINT_URL_S3 \
         ENDPOINT_URL_STS METADATA_ENDPOINT CONTAINER_CREDENTIALS_RELATIVE_URI CONTAINER_CREDENTIALS_FULL_URI \
@@ -255,9 +202,8 @@ async fn no_value_of_a_variable_panics() {
         "@",
     ];
     let mut served = 0;
-    for (setup, name) in setups
-        .iter()
-        .flat_map(|setup| variables.split_whitespace().map(move |name| (setup, name)))
+    for (setup, name) in
+        setups.iter().flat_map(|setup| variables.split_whitespace().map(move |name| (setup, name)))
     {
         for value in values {
             let name = format!("AWS_{name}");
@@ -265,33 +211,21 @@ async fn no_value_of_a_variable_panics() {
             let using = async {
                 let store = store.ok()?;
                 let listed = names(&store).await;
-                store
-                    .put(&Path::from("file"), "abc".into())
-                    .await
-                    .ok()
-                    .and(listed.ok())
+                store.put(&Path::from("file"), "abc".into()).await.ok().and(listed.ok())
             };
             let outcome = futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(using)).await;
-            served += usize::from(
-                outcome
-                    .unwrap_or_else(|_| panic!("{name}={value:?} with {setup:?}"))
-                    .is_some(),
-            );
+            served +=
+                usize::from(outcome.unwrap_or_else(|_| panic!("{name}={value:?} with {setup:?}")).is_some());
         }
     }
     assert!(served > 500, "{served}");
-    let (store, _) = open(
-        &[STATIC[0], STATIC[1], ("AWS_REGION", values[1])],
-        |_| unreachable!(),
-    );
+    let (store, _) = open(&[STATIC[0], STATIC[1], ("AWS_REGION", values[1])], |_| unreachable!());
     assert!(store.unwrap_err().contains("without quotes"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_page_that_is_no_listing_is_not_an_empty_one() {
-    let (store, _) = open(&[STATIC[0], STATIC[1], ENDPOINT], |_| {
-        (200, "<html>Back soon</html>".into())
-    });
+    let (store, _) = open(&[STATIC[0], STATIC[1], ENDPOINT], |_| (200, "<html>Back soon</html>".into()));
     assert!(names(&store.unwrap()).await.is_err());
 }
 
@@ -316,10 +250,8 @@ fn only_urls_are_endpoints() {
 }
 
 fn truncated(keys: &[&str], more: &str) -> String {
-    page(keys).replace(
-        "</ListBucketResult>",
-        &format!("<IsTruncated>true</IsTruncated>{more}</ListBucketResult>"),
-    )
+    page(keys)
+        .replace("</ListBucketResult>", &format!("<IsTruncated>true</IsTruncated>{more}</ListBucketResult>"))
 }
 
 #[tokio::test]
@@ -341,13 +273,7 @@ async fn a_listing_that_cannot_be_completed_fails() {
         truncated(&["a"], ""),
         truncated(&[], ""),
         truncated(&["a"], "<NextContinuationToken>same</NextContinuationToken>"),
-        truncated(
-            &["a"],
-            &format!(
-                "<NextContinuationToken>{}</NextContinuationToken>",
-                "x".repeat(70_000)
-            ),
-        ),
+        truncated(&["a"], &format!("<NextContinuationToken>{}</NextContinuationToken>", "x".repeat(70_000))),
         whole[..whole.rfind("<Contents>").unwrap()].to_owned(),
     ] {
         let (store, _) = open(&[STATIC[0], STATIC[1], ENDPOINT], move |_| (200, body.clone()));

@@ -74,12 +74,7 @@ impl Catalog {
         };
         // The database and the WAL may have been reverted without the list.
         entries.retain(|entry| entry.revision <= revision);
-        let catalog = Self {
-            directory,
-            member,
-            entries,
-            term,
-        };
+        let catalog = Self { directory, member, entries, term };
         catalog.save();
         catalog
     }
@@ -132,11 +127,7 @@ impl Catalog {
 
     /// Writes the list. A failure is only logged, because a member with a full disk needs its backup.
     fn save(&self) {
-        let content = Content {
-            format: FORMAT,
-            term: Some(self.term),
-            backups: self.entries.clone(),
-        };
+        let content = Content { format: FORMAT, term: Some(self.term), backups: self.entries.clone() };
         let text = serde_json::to_string(&content).expect("numbers and booleans are valid JSON") + "\n";
         if let Err(error) = replace_file(&RealDisk::new(), &self.member, BACKUP_CATALOG, &text) {
             warn!(%error, "cannot save the list of backups; after a restart the newest are not deleted");
@@ -148,14 +139,8 @@ impl Catalog {
 /// its backups may have writes that the restore lost.
 fn decode(bytes: &[u8], term: u64) -> io::Result<Vec<Entry>> {
     match serde_json::from_slice(bytes)? {
-        Content {
-            term: Some(saved), ..
-        } if is_restored_between(saved, term) => Ok(Vec::new()),
-        Content {
-            format: FORMAT,
-            backups,
-            ..
-        } => Ok(backups),
+        Content { term: Some(saved), .. } if is_restored_between(saved, term) => Ok(Vec::new()),
+        Content { format: FORMAT, backups, .. } => Ok(backups),
         Content { format, .. } => Err(io::Error::other(format!("it has the unknown format {format}"))),
     }
 }
@@ -170,21 +155,13 @@ mod tests {
     const FORMAT_1: &str = r#"{"format":1,"backups":[{"time":10,"stale":false,"revision":5},{"time":20,"stale":true,"revision":9}]}"#;
 
     fn open(path: &Path, revision: u64) -> Catalog {
-        let directory = Arc::new(Directory {
-            path: path.to_owned(),
-            member_id: 1,
-            data: Vec::new(),
-        });
+        let directory = Arc::new(Directory { path: path.to_owned(), member_id: 1, data: Vec::new() });
         Catalog::open(directory, path.to_owned(), revision, 1)
     }
 
     /// Takes a backup with a retention of 2, and returns the times of the remaining files.
     fn take(catalog: &mut Catalog, time: u64, is_stale: bool) -> Vec<u64> {
-        let backup = Backup {
-            time,
-            is_stale,
-            is_encrypted: false,
-        };
+        let backup = Backup { time, is_stale, is_encrypted: false };
         catalog.add(Entry { backup, revision: 1 }, &catalog.directory.scan().unwrap());
         fs::write(catalog.directory.path_of(backup), b"").unwrap();
         catalog.prune(2).unwrap();
@@ -225,24 +202,15 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         take(&mut open(scratch.path(), 1), 50, false);
         let bytes = fs::read(scratch.path().join(BACKUP_CATALOG)).unwrap();
-        assert_eq!(
-            [900, 1 << 50].map(|term| decode(&bytes, term).unwrap().len()),
-            [1, 0]
-        );
+        assert_eq!([900, 1 << 50].map(|term| decode(&bytes, term).unwrap().len()), [1, 0]);
     }
 
     #[test]
     fn entries_without_a_file_are_bounded() {
         let scratch = tempfile::tempdir().unwrap();
         let mut catalog = open(scratch.path(), 1);
-        let entry = |time| Entry {
-            backup: Backup {
-                time,
-                is_stale: false,
-                is_encrypted: false,
-            },
-            revision: 1,
-        };
+        let entry =
+            |time| Entry { backup: Backup { time, is_stale: false, is_encrypted: false }, revision: 1 };
         catalog.entries = (0..2000).map(entry).collect();
         catalog.add(entry(2000), &[entry(0).backup]);
         assert_eq!(catalog.entries.len(), 1 + ABSENT_ENTRIES_MAX);

@@ -50,23 +50,10 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Returns the path of a backup.
-    pub(crate) fn path_of(
-        &self,
-        Backup {
-            time,
-            is_stale,
-            is_encrypted,
-        }: Backup,
-    ) -> PathBuf {
-        let (id, time) = (
-            self.member_id,
-            timestamp(Duration::from_secs(time)).strftime(TIME_LAYOUT),
-        );
+    pub(crate) fn path_of(&self, Backup { time, is_stale, is_encrypted }: Backup) -> PathBuf {
+        let (id, time) = (self.member_id, timestamp(Duration::from_secs(time)).strftime(TIME_LAYOUT));
         let suffixes = [(is_encrypted, ENCRYPTED_SUFFIX), (is_stale, STALE_SUFFIX)];
-        let suffix: String = suffixes
-            .into_iter()
-            .filter_map(|(has, suffix)| has.then_some(suffix))
-            .collect();
+        let suffix: String = suffixes.into_iter().filter_map(|(has, suffix)| has.then_some(suffix)).collect();
         self.path.join(format!("kelson-{id:016x}-{time}.db{suffix}"))
     }
 
@@ -77,27 +64,18 @@ impl Directory {
         let time = u64::try_from(Offset::UTC.to_timestamp(time).ok()?.as_second()).ok()?;
         let is_stale = name.ends_with(STALE_SUFFIX);
         let is_encrypted = name.contains(ENCRYPTED_SUFFIX);
-        Some(Backup {
-            time,
-            is_stale,
-            is_encrypted,
-        })
-        .filter(|backup| self.path_of(*backup) == self.path.join(name))
+        Some(Backup { time, is_stale, is_encrypted })
+            .filter(|backup| self.path_of(*backup) == self.path.join(name))
     }
 
     /// Creates the directory if it is missing, and removes incomplete backups. Returns the complete ones,
     /// oldest first.
     pub(crate) fn scan(&self) -> Result<Vec<Backup>, Fault> {
         let disk = RealDisk::new();
-        let names = disk
-            .create_directory(&self.path)
-            .and_then(|()| disk.list(&self.path));
+        let names = disk.create_directory(&self.path).and_then(|()| disk.list(&self.path));
         let names = names.map_err(|error| Fault::io("open directory", &self.path, error))?;
         for name in &names {
-            if name
-                .strip_suffix(PART_SUFFIX)
-                .is_some_and(|name| self.parse(name).is_some())
-            {
+            if name.strip_suffix(PART_SUFFIX).is_some_and(|name| self.parse(name).is_some()) {
                 remove(&self.path.join(name))?;
             }
         }
@@ -130,22 +108,15 @@ mod tests {
 
     fn directory(path: &Path, member_id: u64) -> Directory {
         let (path, data) = (path.to_owned(), vec![path.to_owned()]);
-        Directory {
-            path,
-            member_id,
-            data,
-        }
+        Directory { path, member_id, data }
     }
 
     #[test]
     fn a_scan_finds_the_members_backups_and_spares_all_foreign_files() {
         let scratch = tempfile::tempdir().unwrap();
         let (own, other) = (directory(scratch.path(), 0xa), directory(scratch.path(), 0xb));
-        let backups = [false, true].map(|is_stale| Backup {
-            time: 1_700_000_000,
-            is_stale,
-            is_encrypted: false,
-        });
+        let backups =
+            [false, true].map(|is_stale| Backup { time: 1_700_000_000, is_stale, is_encrypted: false });
         let name = "kelson-000000000000000a-20231114T221320Z.db";
         let named = |suffix| scratch.path().join(format!("{name}{suffix}"));
         let kept = [
@@ -170,9 +141,6 @@ mod tests {
         let space = kelson_storage::disk::DiskSpace::of(&disk, scratch.path());
         let all = space.unwrap().free_bytes;
         let error = directory(scratch.path(), 1).check_space(all).unwrap_err();
-        assert!(
-            error.to_string().contains("reserved for the member's data"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("reserved for the member's data"), "{error}");
     }
 }

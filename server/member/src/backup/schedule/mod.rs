@@ -93,9 +93,7 @@ impl Schedule {
     ) -> Option<Self> {
         let recipients = config.archive.recipients.clone();
         let settings = config.auto_backup.clone()?;
-        metrics
-            .interval_seconds
-            .store(settings.interval.as_secs(), Ordering::Relaxed);
+        metrics.interval_seconds.store(settings.interval.as_secs(), Ordering::Relaxed);
         let member = config.data_dir.join("member");
         let directory = Arc::new(Directory {
             path: settings.directory.clone(),
@@ -143,9 +141,7 @@ impl Schedule {
         let (catalog, found) = self.scan().await?;
         // A file from the future would postpone every backup and silence the alert.
         let counts = |backup: &Backup| !backup.is_stale && backup.time <= wall_time().as_secs();
-        let newest = found
-            .into_iter()
-            .rfind(|backup| counts(backup) && catalog.lock().contains(*backup));
+        let newest = found.into_iter().rfind(|backup| counts(backup) && catalog.lock().contains(*backup));
         Ok(newest.map_or(0, |backup| backup.time))
     }
 
@@ -192,15 +188,8 @@ impl Schedule {
         }
         let stream = SnapshotStream::start(&self.node, freshness, self.faults.clone(), ()).await?;
         let is_encrypted = self.recipients.encrypts();
-        let (backup, revision, bytes) = (
-            Backup {
-                time,
-                is_stale,
-                is_encrypted,
-            },
-            stream.revision,
-            stream.remaining_bytes,
-        );
+        let (backup, revision, bytes) =
+            (Backup { time, is_stale, is_encrypted }, stream.revision, stream.remaining_bytes);
         let (path, listing) = (self.directory.path_of(backup), catalog.clone());
         let term = self.node.status().term;
         blocking(move || {
@@ -251,9 +240,7 @@ impl Schedule {
             packer.finish().map_err(failed)?;
             Ok(file.commit_opaque()?)
         };
-        spawn_blocking(save)
-            .await
-            .map_err(|_| SnapshotError::Unavailable)?
+        spawn_blocking(save).await.map_err(|_| SnapshotError::Unavailable)?
     }
 }
 
@@ -273,7 +260,5 @@ async fn unused_time(found: &[Backup]) -> u64 {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, BackupError> {
-    Ok(spawn_blocking(work)
-        .await
-        .map_err(|_| SnapshotError::Unavailable)??)
+    Ok(spawn_blocking(work).await.map_err(|_| SnapshotError::Unavailable)??)
 }

@@ -61,14 +61,7 @@ impl PeerListener {
             }
             permit = timeout_at(self.evict_at, slots.pool().acquire()).await.ok();
         };
-        let (stream, remote) = self
-            .waiting
-            .take()
-            .expect("the first loop ends with a connection");
-        PeerConnection {
-            stream,
-            remote,
-            slot: slots.admit(permit),
-        }
+        let (stream, remote) = self.waiting.take().expect("the first loop ends with a connection");
+        PeerConnection { stream, remote, slot: slots.admit(permit) }
     }
 }

@@ -35,11 +35,7 @@ pub(crate) struct PeerSlots {
 
 impl PeerSlots {
     pub(super) fn new(pool: Pool) -> Self {
-        Self {
-            pool,
-            slots: Mutex::default(),
-            clock: Arc::default(),
-        }
+        Self { pool, slots: Mutex::default(), clock: Arc::default() }
     }
 
     pub(crate) fn pool(&self) -> &Pool {
@@ -75,9 +71,7 @@ impl PeerSlots {
         let victim = if pending.len() * PENDING_SHARE_DIVISOR >= self.pool.capacity() {
             pending.first()
         } else {
-            let idlest = established
-                .iter()
-                .min_by_key(|slot| slot.active_at.load(Ordering::Relaxed));
+            let idlest = established.iter().min_by_key(|slot| slot.active_at.load(Ordering::Relaxed));
             idlest.or(pending.first())
         };
         if let Some(victim) = victim {
@@ -114,24 +108,14 @@ impl Slot {
         R: AsyncRead + Send + Sync + Unpin + 'static,
         W: AsyncWrite + Send + Sync + Unpin + 'static,
     {
-        let reader = Half {
-            inner: reader,
-            slot: self.clone(),
-        };
-        let writer = Half {
-            inner: writer,
-            slot: self,
-        };
+        let reader = Half { inner: reader, slot: self.clone() };
+        let writer = Half { inner: writer, slot: self };
         (Box::new(reader), Box::new(writer))
     }
 
     fn poll_evicted(&self, waker: &AtomicWaker, cx: &Context<'_>) -> Poll<()> {
         waker.register(cx.waker());
-        if self.is_evicted.load(Ordering::Acquire) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        if self.is_evicted.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Passes on the result of an I/O call, except that a call that would wait fails once the connection is
@@ -143,15 +127,11 @@ impl Slot {
         poll: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if poll.is_ready() {
-            self.active_at
-                .store(self.clock.load(Ordering::Relaxed), Ordering::Relaxed);
+            self.active_at.store(self.clock.load(Ordering::Relaxed), Ordering::Relaxed);
             return poll;
         }
         self.poll_evicted(waker, cx).map(|()| {
-            Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "evicted at the limit of peer connections",
-            ))
+            Err(io::Error::new(io::ErrorKind::ConnectionAborted, "evicted at the limit of peer connections"))
         })
     }
 }
@@ -224,11 +204,7 @@ mod tests {
             let (reader, writer) = tokio::io::split(local);
             let permit = slots.pool.try_acquire().expect("a free slot");
             let (reader, writer) = slots.admit(permit).attach(reader, writer);
-            Self {
-                reader,
-                writer,
-                remote,
-            }
+            Self { reader, writer, remote }
         }
 
         async fn established(slots: &PeerSlots) -> Self {

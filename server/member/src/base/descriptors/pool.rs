@@ -65,10 +65,7 @@ impl Pool {
     pub(crate) async fn recover_from(&self, error: io::Error) {
         use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
         // These concern one connection only.
-        if matches!(
-            error.kind(),
-            ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted
-        ) {
+        if matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted) {
             return;
         }
         let total = self.accept_errors.lock().count(Instant::now());
@@ -132,11 +129,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_errors_of_the_whole_listener_pause_it() {
         let (start, pool) = (Instant::now(), Pool::new("test", 1));
-        pool.recover_from(io::Error::from_raw_os_error(libc::ECONNABORTED))
-            .await;
+        pool.recover_from(io::Error::from_raw_os_error(libc::ECONNABORTED)).await;
         assert_eq!((start.elapsed(), pool.accept_errors_total()), (Duration::ZERO, 0));
-        pool.recover_from(io::Error::from_raw_os_error(libc::EMFILE))
-            .await;
+        pool.recover_from(io::Error::from_raw_os_error(libc::EMFILE)).await;
         assert_eq!((start.elapsed(), pool.accept_errors_total()), (ACCEPT_PAUSE, 1));
     }
 }

@@ -28,12 +28,7 @@ impl Shares {
         let files = share(8, 96, 4096) + max_wals.min(available / 4);
         let peer = share(16, 48, 1024);
         let metrics = share(64, 8, 1024);
-        Self {
-            files,
-            peer,
-            metrics,
-            client: available.saturating_sub(files + peer + metrics).max(1),
-        }
+        Self { files, peer, metrics, client: available.saturating_sub(files + peer + metrics).max(1) }
     }
 }
 
@@ -43,16 +38,11 @@ mod tests {
 
     #[test]
     fn the_shares_are_those_in_the_documentation() {
-        for (available, expected) in [
-            (256, [101, 48, 8, 99]),
-            (1024, [133, 64, 16, 811]),
-            (65_536, [4101, 1024, 1024, 59_387]),
-        ] {
+        for (available, expected) in
+            [(256, [101, 48, 8, 99]), (1024, [133, 64, 16, 811]), (65_536, [4101, 1024, 1024, 59_387])]
+        {
             let shares = Shares::of(available, 5);
-            assert_eq!(
-                [shares.files, shares.peer, shares.metrics, shares.client],
-                expected
-            );
+            assert_eq!([shares.files, shares.peer, shares.metrics, shares.client], expected);
         }
     }
 

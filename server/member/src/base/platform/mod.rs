@@ -32,11 +32,7 @@ const OPEN_MAX: u64 = 10_240;
 /// can run it.
 pub fn platform() -> &'static dyn Platform {
     static IS_PORTABLE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("KELSON_PORTABLE").is_some());
-    if cfg!(debug_assertions) && *IS_PORTABLE {
-        &Portable
-    } else {
-        &Native
-    }
+    if cfg!(debug_assertions) && *IS_PORTABLE { &Portable } else { &Native }
 }
 
 /// What a process has used so far.

@@ -60,9 +60,8 @@ async fn connect(mut address: SocketAddr, source: Option<IpAddr>) -> io::Result<
 /// without a route delays the other by one attempt.
 fn alternate_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let prefers_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
-    let (preferred, others): (Vec<SocketAddr>, Vec<_>) = addresses
-        .into_iter()
-        .partition(|address| address.is_ipv4() == prefers_ipv4);
+    let (preferred, others): (Vec<SocketAddr>, Vec<_>) =
+        addresses.into_iter().partition(|address| address.is_ipv4() == prefers_ipv4);
     let rounds = 0..preferred.len().max(others.len());
     let pairs = rounds.flat_map(|round| [preferred.get(round), others.get(round)]);
     pairs.flatten().copied().collect()
@@ -90,11 +89,8 @@ mod tests {
         // The loopback interface of macOS has only one IPv4 address.
         let source = IpAddr::from([127, 0, 0, if cfg!(target_os = "linux") { 9 } else { 1 }]);
         // Other systems can accept beyond that backlog, and can ignore a SYN for a port that is only bound.
-        let addresses = if cfg!(target_os = "linux") {
-            vec![silent, refusing, live]
-        } else {
-            vec![refusing, live]
-        };
+        let addresses =
+            if cfg!(target_os = "linux") { vec![silent, refusing, live] } else { vec![refusing, live] };
         let racing = race(addresses, Some(source));
         let stream = tokio::time::timeout(Duration::from_secs(60), racing).await;
         let stream = stream.unwrap().unwrap();

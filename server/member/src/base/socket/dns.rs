@@ -107,12 +107,8 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> io::Result<Vec<Tar
     let id = rand::random();
     let mut request = Packet::new_query(id);
     request.set_flags(PacketFlag::RECURSION_DESIRED);
-    let question = Question::new(
-        Name::new(name).map_err(io::Error::other)?,
-        kind.into(),
-        CLASS::IN.into(),
-        false,
-    );
+    let question =
+        Question::new(Name::new(name).map_err(io::Error::other)?, kind.into(), CLASS::IN.into(), false);
     request.questions.push(question);
     let request = request.build_bytes_vec().map_err(io::Error::other)?;
 
@@ -131,9 +127,7 @@ async fn query(server: SocketAddr, name: &str, kind: TYPE) -> io::Result<Vec<Tar
     if response.get(2).is_some_and(|flags| flags & 0b10 != 0) {
         let mut stream = TcpStream::connect(server).await?;
         let length = u16::try_from(request.len()).map_err(io::Error::other)?;
-        stream
-            .write_all(&[&length.to_be_bytes()[..], &request].concat())
-            .await?;
+        stream.write_all(&[&length.to_be_bytes()[..], &request].concat()).await?;
         response.resize(stream.read_u16().await?.into(), 0);
         stream.read_exact(&mut response).await?;
     }
@@ -154,10 +148,7 @@ fn targets(response: &[u8], id: u16, name: &str) -> io::Result<Vec<Target>> {
         RData::SRV(service) => Some((&service.target, service.port)),
         _ => None,
     });
-    let target = |(host, port): (&Name<'_>, u16)| Target {
-        host: host.to_string(),
-        port,
-    };
+    let target = |(host, port): (&Name<'_>, u16)| Target { host: host.to_string(), port };
     Ok(names.map(target).collect())
 }
 
@@ -238,12 +229,7 @@ mod tests {
     #[test]
     fn a_response_to_another_query_or_a_corrupt_one_is_an_error() {
         let mut request = Packet::new_query(1);
-        let question = Question::new(
-            Name::new_unchecked(ARPA),
-            TYPE::PTR.into(),
-            CLASS::IN.into(),
-            false,
-        );
+        let question = Question::new(Name::new_unchecked(ARPA), TYPE::PTR.into(), CLASS::IN.into(), false);
         request.questions.push(question);
         let sound = response(&request.build_bytes_vec().unwrap(), false);
         assert_eq!(hosts(targets(&sound, 1, ARPA)), NAMES);
@@ -263,10 +249,7 @@ mod tests {
     fn a_name_with_few_dots_is_searched_for_first() {
         let servers = Servers::parse(b"search a.test b.test.\noptions ndots:2\n");
         assert_eq!(servers.candidates("x.y"), ["x.y.a.test", "x.y.b.test", "x.y"]);
-        assert_eq!(
-            servers.candidates("x.y.z"),
-            ["x.y.z", "x.y.z.a.test", "x.y.z.b.test"]
-        );
+        assert_eq!(servers.candidates("x.y.z"), ["x.y.z", "x.y.z.a.test", "x.y.z.b.test"]);
         assert_eq!(servers.candidates("x."), ["x"]);
     }
 }

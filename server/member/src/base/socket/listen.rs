@@ -105,9 +105,8 @@ impl Listening {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                let keepalive = TcpKeepalive::new()
-                    .with_time(KEEPALIVE_PERIOD)
-                    .with_interval(KEEPALIVE_PERIOD);
+                let keepalive =
+                    TcpKeepalive::new().with_time(KEEPALIVE_PERIOD).with_interval(KEEPALIVE_PERIOD);
                 // These fail only on a connection that is already broken, which its first read reports.
                 let _ = stream.set_nodelay(true);
                 let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
@@ -162,10 +161,7 @@ fn bind_unix(path: &Path) -> io::Result<Listening> {
     }
     let listener = UnixListener::bind(path)?;
     owner::give_created(path);
-    let file = SocketFile {
-        path: path.to_owned(),
-        inode: fs::symlink_metadata(path)?.ino(),
-    };
+    let file = SocketFile { path: path.to_owned(), inode: fs::symlink_metadata(path)?.ino() };
     Ok(Listening::Unix { file, listener })
 }
 

@@ -37,9 +37,8 @@ pub(crate) fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
         // `getaddrinfo` finds the interface that an IPv6 zone names, but takes no brackets. A URL writes the
         // zone's `%` as `%25`.
         Some((host, port)) => {
-            let port: u16 = port
-                .parse()
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+            let port: u16 =
+                port.parse().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
             (host.replacen("%25", "%", 1), port).to_socket_addrs()
         }
         None => authority.to_socket_addrs(),

@@ -35,36 +35,18 @@ const NESTED: &[(&str, &str)] = &[
     ("client-transport-security.trusted-ca-file", "trusted-ca-file"),
     ("client-transport-security.auto-tls", "auto-tls"),
     ("client-transport-security.allowed-cn", "client-cert-allowed-cn"),
-    (
-        "client-transport-security.allowed-hostname",
-        "client-cert-allowed-hostname",
-    ),
-    (
-        "client-transport-security.skip-client-san-verification",
-        "metrics-skip-client-san-verification",
-    ),
+    ("client-transport-security.allowed-hostname", "client-cert-allowed-hostname"),
+    ("client-transport-security.skip-client-san-verification", "metrics-skip-client-san-verification"),
     ("peer-transport-security.cert-file", "peer-cert-file"),
     ("peer-transport-security.key-file", "peer-key-file"),
-    (
-        "peer-transport-security.client-cert-file",
-        "peer-client-cert-file",
-    ),
+    ("peer-transport-security.client-cert-file", "peer-client-cert-file"),
     ("peer-transport-security.client-key-file", "peer-client-key-file"),
-    (
-        "peer-transport-security.client-cert-auth",
-        "peer-client-cert-auth",
-    ),
+    ("peer-transport-security.client-cert-auth", "peer-client-cert-auth"),
     ("peer-transport-security.trusted-ca-file", "peer-trusted-ca-file"),
     ("peer-transport-security.auto-tls", "peer-auto-tls"),
-    (
-        "peer-transport-security.skip-client-san-verification",
-        "peer-skip-client-san-verification",
-    ),
+    ("peer-transport-security.skip-client-san-verification", "peer-skip-client-san-verification"),
     ("peer-transport-security.allowed-cn", "peer-cert-allowed-cn"),
-    (
-        "peer-transport-security.allowed-hostname",
-        "peer-cert-allowed-hostname",
-    ),
+    ("peer-transport-security.allowed-hostname", "peer-cert-allowed-hostname"),
     // etcd has no key for a revocation list, but its decoder accepts the names of the Go fields.
     ("clienttlsinfo.crlfile", "client-crl-file"),
     ("peertlsinfo.crlfile", "peer-crl-file"),
@@ -73,29 +55,14 @@ const NESTED: &[(&str, &str)] = &[
     ("discovery-config.token", "discovery-token"),
     ("discovery-config.client.endpoints", "discovery-endpoints"),
     ("discovery-config.client.dial-timeout", "discovery-dial-timeout"),
-    (
-        "discovery-config.client.request-timeout",
-        "discovery-request-timeout",
-    ),
-    (
-        "discovery-config.client.keepalive-time",
-        "discovery-keepalive-time",
-    ),
-    (
-        "discovery-config.client.keepalive-timeout",
-        "discovery-keepalive-timeout",
-    ),
+    ("discovery-config.client.request-timeout", "discovery-request-timeout"),
+    ("discovery-config.client.keepalive-time", "discovery-keepalive-time"),
+    ("discovery-config.client.keepalive-timeout", "discovery-keepalive-timeout"),
     ("discovery-config.client.secure.cert", "discovery-cert"),
     ("discovery-config.client.secure.key", "discovery-key"),
     ("discovery-config.client.secure.cacert", "discovery-cacert"),
-    (
-        "discovery-config.client.secure.insecure-transport",
-        "discovery-insecure-transport",
-    ),
-    (
-        "discovery-config.client.secure.insecure-skip-tls-verify",
-        "discovery-insecure-skip-tls-verify",
-    ),
+    ("discovery-config.client.secure.insecure-transport", "discovery-insecure-transport"),
+    ("discovery-config.client.secure.insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
     ("discovery-config.client.auth.username", "discovery-user"),
     ("discovery-config.client.auth.password", "discovery-password"),
 ];
@@ -159,10 +126,7 @@ pub(super) fn meaning_in_file(name: &str) -> Option<Meaning> {
 
 /// The remark about a value of the file that is not used.
 pub(super) fn overridden(key: &str, value: &str, reason: &'static str) -> Note {
-    Note::WithoutEffect {
-        setting: format!("{key}: {value} (configuration file)"),
-        reason,
-    }
+    Note::WithoutEffect { setting: format!("{key}: {value} (configuration file)"), reason }
 }
 
 impl Contents {
@@ -194,19 +158,14 @@ impl Contents {
     /// Adds the entries of a map. `prefix` is empty, or the section's key and a dot.
     fn add_map(&mut self, prefix: &str, entries: &[(String, Node)]) -> Result<(), String> {
         // Go's JSON decoder, through which etcd reads the file, ignores the case of keys.
-        let paths: Vec<_> = entries
-            .iter()
-            .map(|(key, _)| format!("{prefix}{key}").to_ascii_lowercase())
-            .collect();
+        let paths: Vec<_> =
+            entries.iter().map(|(key, _)| format!("{prefix}{key}").to_ascii_lowercase()).collect();
         let last: HashMap<_, _> = paths.iter().enumerate().map(|(at, path)| (path, at)).collect();
         for (at, ((name, node), path)) in entries.iter().zip(&paths).enumerate() {
             let key = format!("{prefix}{name}");
             let flag = match prefix {
                 "" => Some(path.as_str()),
-                _ => NESTED
-                    .iter()
-                    .find(|(known, _)| known == path)
-                    .map(|(_, flag)| *flag),
+                _ => NESTED.iter().find(|(known, _)| known == path).map(|(_, flag)| *flag),
             };
             let meaning = flag.and_then(meaning_in_file);
             let is_below = |known: &str| known.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'));
@@ -268,10 +227,7 @@ fn entry(
         return Ok(None);
     }
     let flag = flag.map(str::to_owned);
-    Ok(Some(Entry {
-        setting: Setting { key, flag, text },
-        items,
-    }))
+    Ok(Some(Entry { setting: Setting { key, flag, text }, items }))
 }
 
 /// The scalar as one would write it for a flag of this kind. Text stays exactly as it was written.
@@ -291,19 +247,14 @@ mod tests {
 
     fn flags_of(text: &str) -> Vec<(String, String)> {
         let settings = parse(text).unwrap();
-        let flags = settings.into_iter().map(|setting| {
-            (
-                setting.flag.unwrap_or_else(|| format!("? {}", setting.key)),
-                setting.text,
-            )
-        });
+        let flags = settings
+            .into_iter()
+            .map(|setting| (setting.flag.unwrap_or_else(|| format!("? {}", setting.key)), setting.text));
         flags.collect()
     }
 
     fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-        let owned = pairs
-            .iter()
-            .map(|(flag, text)| ((*flag).to_owned(), (*text).to_owned()));
+        let owned = pairs.iter().map(|(flag, text)| ((*flag).to_owned(), (*text).to_owned()));
         owned.collect()
     }
 
@@ -381,10 +332,7 @@ peer-transport-security:
         ] {
             assert_eq!(parse(line).unwrap()[0].text, text, "{line}");
         }
-        assert_eq!(
-            flags_of("name: ~\ncors: ''\nlog-outputs: []\nlisten-peer-urls: \"\"\n"),
-            []
-        );
+        assert_eq!(flags_of("name: ~\ncors: ''\nlog-outputs: []\nlisten-peer-urls: \"\"\n"), []);
     }
 
     #[test]
@@ -400,22 +348,14 @@ peer-transport-security:
         ] {
             assert_eq!(flags_of(text), expected, "{text}");
         }
-        let utf16: Vec<u8> = format!("\u{feff}{plain}")
-            .encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect();
-        assert_eq!(
-            Contents::parse(&utf16).unwrap().entries[1].setting.text,
-            "stderr,stdout"
-        );
+        let utf16: Vec<u8> = format!("\u{feff}{plain}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(Contents::parse(&utf16).unwrap().entries[1].setting.text, "stderr,stdout");
     }
 
     #[test]
     fn every_nested_key_sets_a_flag() {
         for (path, flag) in NESTED {
-            let text = path
-                .rsplit('.')
-                .fold("x".to_owned(), |inner, key| format!("{{{key}: {inner}}}"));
+            let text = path.rsplit('.').fold("x".to_owned(), |inner, key| format!("{{{key}: {inner}}}"));
             assert_eq!(flags_of(&text), pairs(&[(flag, "x")]));
             assert!(meaning_in_file(flag).is_some(), "{flag}");
         }
@@ -432,9 +372,7 @@ peer-transport-security:
         let mut accepted = 0;
         for _ in 0..20_000 {
             let length = random.random_range(0..12);
-            let text: String = (0..length)
-                .map(|_| *tokens.choose(&mut random).unwrap())
-                .collect();
+            let text: String = (0..length).map(|_| *tokens.choose(&mut random).unwrap()).collect();
             match parse(&text) {
                 Ok(_) => accepted += 1,
                 Err(error) => assert!(error.len() > "line 1: ".len(), "{text:?}: {error}"),
@@ -445,12 +383,8 @@ peer-transport-security:
 
     /// A file with `length` anchors, each of which is `shape` around the one before.
     fn chain(length: usize, shape: &str) -> String {
-        let link = |at: usize| {
-            format!(
-                "x{at}: &a{at} {}\n",
-                shape.replace("PREVIOUS", &format!("*a{}", at - 1))
-            )
-        };
+        let link =
+            |at: usize| format!("x{at}: &a{at} {}\n", shape.replace("PREVIOUS", &format!("*a{}", at - 1)));
         "x0: &a0 {a: b}\n".to_owned() + &(1..length).map(link).collect::<String>()
     }
 

@@ -47,11 +47,7 @@ pub fn parse_int(text: &str) -> Result<i64, String> {
         _ => (false, text),
     };
     let magnitude = parse_magnitude(digits)?;
-    let signed = if negative {
-        -i128::from(magnitude)
-    } else {
-        i128::from(magnitude)
-    };
+    let signed = if negative { -i128::from(magnitude) } else { i128::from(magnitude) };
     i64::try_from(signed).map_err(|_| OUT_OF_RANGE.to_owned())
 }
 
@@ -98,16 +94,11 @@ fn parse_magnitude(text: &str) -> Result<u64, String> {
             separated = true;
             continue;
         }
-        let digit = char::from(byte)
-            .to_digit(base)
-            .ok_or_else(|| PARSE_ERROR.to_owned())?;
+        let digit = char::from(byte).to_digit(base).ok_or_else(|| PARSE_ERROR.to_owned())?;
         separator_allowed = true;
         separated = false;
         any = true;
-        match value
-            .checked_mul(u64::from(base))
-            .and_then(|v| v.checked_add(u64::from(digit)))
-        {
+        match value.checked_mul(u64::from(base)).and_then(|v| v.checked_add(u64::from(digit))) {
             Some(next) => value = next,
             None => overflow = true,
         }
@@ -145,23 +136,15 @@ pub fn parse_duration(text: &str) -> Result<GoDuration, String> {
     if total > limit {
         return Err(PARSE_ERROR.to_owned());
     }
-    let signed = if negative {
-        (total as i64).wrapping_neg()
-    } else {
-        total as i64
-    };
+    let signed = if negative { (total as i64).wrapping_neg() } else { total as i64 };
     Ok(GoDuration(signed))
 }
 
 /// One `1.5h` at the start of `text`: its nanoseconds and what follows it.
 fn duration_part(text: &str) -> Option<(u128, &str)> {
-    let number_end = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
+    let number_end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, rest) = text.split_at(number_end);
-    let unit_end = rest
-        .find(|c: char| c.is_ascii_digit() || c == '.')
-        .unwrap_or(rest.len());
+    let unit_end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
     let (unit, rest) = rest.split_at(unit_end);
     let scale: u128 = match unit {
         "ns" => 1,
@@ -217,9 +200,7 @@ mod tests {
 
     #[test]
     fn what_is_no_integer_is_refused_with_gos_words() {
-        for text in [
-            "", "-", "abc", "1s", "0x", "08", "1.5", " 1", "_1", "1_", "1__0", "--1", "0b2",
-        ] {
+        for text in ["", "-", "abc", "1s", "0x", "08", "1.5", " 1", "_1", "1_", "1__0", "--1", "0b2"] {
             assert_eq!(parse_int(text), Err("parse error".into()), "{text}");
         }
         for text in ["9223372036854775808", "99999999999999999999"] {
@@ -230,10 +211,7 @@ mod tests {
             parse_uint32("4294967296"),
             Err("strconv.ParseUint: parsing \"4294967296\": value out of range".into())
         );
-        assert_eq!(
-            parse_uint32("x"),
-            Err("strconv.ParseUint: parsing \"x\": invalid syntax".into())
-        );
+        assert_eq!(parse_uint32("x"), Err("strconv.ParseUint: parsing \"x\": invalid syntax".into()));
         assert_eq!(parse_uint32("4294967295"), Ok(u32::MAX));
     }
 

@@ -22,9 +22,7 @@ pub(super) fn meaning(name: &str) -> Option<Meaning> {
         return Some(Meaning::Renamed(flag));
     }
     let former = name.strip_prefix("experimental-")?;
-    let gate = GATES
-        .iter()
-        .find(|gate| !gate.former_flag.is_empty() && gate.former_flag == former)?;
+    let gate = GATES.iter().find(|gate| !gate.former_flag.is_empty() && gate.former_flag == former)?;
     Some(Meaning::Gate(gate.name))
 }
 

@@ -20,10 +20,8 @@ use crate::config::urls::Url;
 const VARIABLE_PREFIX: &str = "ETCD_";
 
 /// Variables that replace a flag's default, and so yield to every other source. The systemd unit sets them.
-const DEFAULT_VARIABLES: [(&str, &str); 2] = [
-    ("KELSON_DEFAULT_NAME", "name"),
-    ("KELSON_DEFAULT_DATA_DIR", "data-dir"),
-];
+const DEFAULT_VARIABLES: [(&str, &str); 2] =
+    [("KELSON_DEFAULT_NAME", "name"), ("KELSON_DEFAULT_DATA_DIR", "data-dir")];
 
 /// The settings that were given, and the defaults of all others.
 #[derive(Debug, Default)]
@@ -57,20 +55,14 @@ impl Values {
             }
         })?;
         if let Some(stray) = line.stray {
-            let stray = if secret::is_key(&stray) {
-                "<redacted>"
-            } else {
-                &stray
-            };
+            let stray = if secret::is_key(&stray) { "<redacted>" } else { &stray };
             return Err(Ending::Invalid(format!("{stray:?} is not a valid flag")));
         }
         let mut values = Self::default();
         for given in &line.flags {
             if let Some(meaning) = meaning(&given.name) {
                 // The grammar has checked the value already.
-                values
-                    .take(meaning, &given.name, &given.value)
-                    .map_err(Ending::Syntax)?;
+                values.take(meaning, &given.name, &given.value).map_err(Ending::Syntax)?;
             }
         }
         if values.bool("version") {
@@ -105,23 +97,17 @@ impl Values {
             let may_be_flag = name != "version" && !rest.contains('-');
             let known = if may_be_flag { meaning(&name) } else { None };
             let Some(meaning) = known else {
-                self.notes.push(Note::VariableUnknown {
-                    name: variable.clone(),
-                });
+                self.notes.push(Note::VariableUnknown { name: variable.clone() });
                 continue;
             };
             if on_line.iter().any(|given| given.name == name) {
-                return Err(Ending::Shadowed {
-                    variable: variable.clone(),
-                });
+                return Err(Ending::Shadowed { variable: variable.clone() });
             }
             self.take(meaning, &name, text).map_err(|cause| {
                 Ending::Invalid(format!("invalid value {text:?} for {variable}: {cause}"))
             })?;
-            self.notes.push(Note::VariableUsed {
-                name: variable.clone(),
-                value: loggable(&name, text).to_owned(),
-            });
+            self.notes
+                .push(Note::VariableUsed { name: variable.clone(), value: loggable(&name, text).to_owned() });
         }
         Ok(())
     }
@@ -139,9 +125,8 @@ impl Values {
         let known = |entry: &Entry| entry.setting.flag.as_deref().and_then(file::meaning_in_file);
         // Two keys may stand for one flag, such as its current and its former name.
         let entries = contents.entries.iter().enumerate();
-        let last: BTreeMap<_, _> = entries
-            .filter_map(|(at, entry)| Some((known(entry)?.name(), at)))
-            .collect();
+        let last: BTreeMap<_, _> =
+            entries.filter_map(|(at, entry)| Some((known(entry)?.name(), at))).collect();
         for (at, entry) in contents.entries.into_iter().enumerate() {
             let meaning = known(&entry);
             let Setting { key, flag, text } = entry.setting;
@@ -160,8 +145,7 @@ impl Values {
                 self.take(meaning, &name, &text)
                     .map_err(|cause| wrong(format!("invalid value {value:?} for {key}: {cause}")))?;
                 self.from_file.insert(meaning.name());
-                self.lists
-                    .extend(entry.items.map(|items| (meaning.name(), items)));
+                self.lists.extend(entry.items.map(|items| (meaning.name(), items)));
                 self.notes.push(Note::FileSettingUsed { key, value });
             }
         }
@@ -192,17 +176,11 @@ impl Values {
     fn read_defaults(&mut self, environment: &[(String, String)]) {
         for (variable, text) in environment.iter().filter(|(_, text)| !text.is_empty()) {
             if let Some((_, flag)) = DEFAULT_VARIABLES.iter().find(|(name, _)| name == variable)
-                && self
-                    .given
-                    .get(flag)
-                    .is_none_or(|value| *value == Value::Text(String::new()))
+                && self.given.get(flag).is_none_or(|value| *value == Value::Text(String::new()))
             {
                 self.given.insert(flag, Value::Text(text.clone()));
                 self.texts.insert((*flag).to_owned(), text.clone());
-                self.notes.push(Note::VariableUsed {
-                    name: variable.clone(),
-                    value: text.clone(),
-                });
+                self.notes.push(Note::VariableUsed { name: variable.clone(), value: text.clone() });
             }
         }
     }
@@ -254,10 +232,7 @@ impl Values {
     }
 
     fn note_renamed(&mut self, name: &str, present: String) {
-        self.notes.push(Note::Renamed {
-            former: format!("--{name}"),
-            present,
-        });
+        self.notes.push(Note::Renamed { former: format!("--{name}"), present });
     }
 
     /// Refuses what is not served, and notes what has no effect. A default that is spelt out is neither.
@@ -274,10 +249,9 @@ impl Values {
             match flag.standing {
                 Support::Served => {}
                 Support::NotServed => not_served.push(format!("--{}", flag.name)),
-                Support::WithoutEffect(reason) => self.notes.push(Note::WithoutEffect {
-                    setting: format!("--{}", flag.name),
-                    reason,
-                }),
+                Support::WithoutEffect(reason) => {
+                    self.notes.push(Note::WithoutEffect { setting: format!("--{}", flag.name), reason })
+                }
             }
         }
         if not_served.is_empty() {
@@ -310,10 +284,7 @@ impl Values {
     pub(crate) fn unused(&self, names: &[&str], reason: &'static str) -> Vec<Note> {
         let flags = names.iter().filter_map(|name| flags::find(name));
         let changed = flags.filter(|flag| self.value(flag.name) != flag.default_value());
-        let note = |flag: &flags::Flag| Note::WithoutEffect {
-            setting: format!("--{}", flag.name),
-            reason,
-        };
+        let note = |flag: &flags::Flag| Note::WithoutEffect { setting: format!("--{}", flag.name), reason };
         changed.map(note).collect()
     }
 

@@ -22,12 +22,8 @@ const OF_TLS: [(&str, [&str; 2]); 7] = [
 const BEGINNINGS: [&str; 6] = ["", "cert-", "client-", "client-cert-", "peer-", "peer-cert-"];
 
 /// The other flags without which more people can read or change the data.
-const OTHERS: [&str; 4] = [
-    "auth-root-password-file",
-    "host-whitelist",
-    "encryption-key-file",
-    "encryption-key-command",
-];
+const OTHERS: [&str; 4] =
+    ["auth-root-password-file", "host-whitelist", "encryption-key-file", "encryption-key-command"];
 
 /// A key that would restrict access if it stood elsewhere.
 pub(super) struct Misplaced {
@@ -55,9 +51,7 @@ pub(super) fn find(key: &str, node: &Node) -> Vec<Misplaced> {
         Node::Scalar(scalar) => !["", "false"].contains(&&*scalar.text) && scalar.boolean() != Some(false),
         Node::List(items) => !items.is_empty(),
         Node::Map(entries) => {
-            let below = entries
-                .iter()
-                .map(|(name, node)| find(&format!("{key}.{name}"), node));
+            let below = entries.iter().map(|(name, node)| find(&format!("{key}.{name}"), node));
             return below.flatten().collect();
         }
     };
@@ -69,10 +63,7 @@ fn flags_of(key: &str) -> Vec<&'static str> {
     let path = key.to_ascii_lowercase().replace('_', "-");
     let name = path.rsplit('.').next().unwrap_or_default();
     for (end, [client, peer]) in OF_TLS {
-        if name
-            .strip_suffix(end)
-            .is_some_and(|rest| BEGINNINGS.contains(&rest))
-        {
+        if name.strip_suffix(end).is_some_and(|rest| BEGINNINGS.contains(&rest)) {
             // The word that is nearest to the end decides.
             let before = &path[..path.len() - end.len()];
             return match (before.rfind("client"), before.rfind("peer")) {

@@ -112,11 +112,7 @@ impl Flag {
     /// whose name ends in `-bytes` takes a unit.
     pub fn read(&self, text: &str) -> Result<Value, String> {
         let is_list = self.kind == Kind::Gates || TEXT_LISTS.contains(&self.name);
-        let text = &*if is_list {
-            list::with_commas(text)
-        } else {
-            text.into()
-        };
+        let text = &*if is_list { list::with_commas(text) } else { text.into() };
         let is_size = self.name.ends_with("-bytes");
         Ok(match self.kind {
             Kind::Bool => Value::Bool(quantity::boolean(text)?),
@@ -153,8 +149,7 @@ impl Flag {
 
     /// The default as a value.
     pub fn default_value(&self) -> Value {
-        self.read(self.default)
-            .expect("a test reads every default of the table")
+        self.read(self.default).expect("a test reads every default of the table")
     }
 }
 
@@ -179,10 +174,7 @@ pub enum Value {
 
 /// The flag of that name.
 pub fn find(name: &str) -> Option<&'static Flag> {
-    TABLE
-        .iter()
-        .flat_map(|(_, flags)| flags.iter())
-        .find(|flag| flag.name == name)
+    TABLE.iter().flat_map(|(_, flags)| flags.iter()).find(|flag| flag.name == name)
 }
 
 /// Whether `name` is a flag that etcd does not have, and would refuse.
@@ -202,20 +194,12 @@ pub fn renamed(former: &str) -> Option<&'static Flag> {
 }
 
 /// Flags whose values are credentials.
-const SECRETS: [&str; 4] = [
-    "discovery-password",
-    "discovery-token",
-    "discovery-user",
-    "encryption-key-command",
-];
+const SECRETS: [&str; 4] =
+    ["discovery-password", "discovery-token", "discovery-user", "encryption-key-command"];
 
 /// The value of the flag `name` as it may be logged.
 fn loggable<'a>(name: &str, value: &'a str) -> &'a str {
-    if SECRETS.contains(&name) || secret::check_path(name, value).is_err() {
-        "<redacted>"
-    } else {
-        value
-    }
+    if SECRETS.contains(&name) || secret::check_path(name, value).is_err() { "<redacted>" } else { value }
 }
 
 /// A command line as it may be logged: without the values of flags that are credentials.
@@ -223,13 +207,8 @@ pub fn redacted(arguments: &[String]) -> Vec<String> {
     let mut previous = "";
     let mut redacted = Vec::new();
     for argument in arguments {
-        let value = loggable(
-            previous
-                .strip_prefix('-')
-                .unwrap_or_default()
-                .trim_start_matches('-'),
-            argument,
-        );
+        let value =
+            loggable(previous.strip_prefix('-').unwrap_or_default().trim_start_matches('-'), argument);
         redacted.push(match value.split_once('=') {
             Some((flag, value)) => format!("{flag}={}", loggable(flag.trim_start_matches('-'), value)),
             None => value.to_owned(),
@@ -271,8 +250,7 @@ mod tests {
     fn every_default_is_readable_and_every_name_is_there_once() {
         let mut names = BTreeSet::new();
         for flag in all() {
-            flag.read(flag.default)
-                .unwrap_or_else(|cause| panic!("{}: {cause}", flag.name));
+            flag.read(flag.default).unwrap_or_else(|cause| panic!("{}: {cause}", flag.name));
             assert!(names.insert(flag.name), "{} twice", flag.name);
         }
         assert!(FORMER_NAMES.iter().all(|name| find(name).is_some()));
@@ -310,12 +288,7 @@ mod tests {
     fn the_help_marks_exactly_the_flags_that_only_kelson_has() {
         assert!(table::KELSON_ONLY.iter().all(|name| find(name).is_some()));
         for flag in all() {
-            assert_eq!(
-                is_only_kelsons(flag.name),
-                flag.usage.contains("Kelson only"),
-                "{}",
-                flag.name
-            );
+            assert_eq!(is_only_kelsons(flag.name), flag.usage.contains("Kelson only"), "{}", flag.name);
         }
     }
 
@@ -334,10 +307,7 @@ mod tests {
         }
         for flag in all().filter(|flag| flag.kind == Kind::Urls) {
             assert_eq!(read(flag.name, ""), flag.default_value());
-            assert_eq!(
-                read(flag.name, "http://a:1\nhttp://b:1\n"),
-                read(flag.name, "http://a:1,http://b:1")
-            );
+            assert_eq!(read(flag.name, "http://a:1\nhttp://b:1\n"), read(flag.name, "http://a:1,http://b:1"));
         }
     }
 }

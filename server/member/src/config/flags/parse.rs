@@ -97,25 +97,17 @@ pub fn parse(
         };
         let Some(arity) = arity(name) else {
             let help = matches!(name, "help" | "h");
-            return Err(if help {
-                GrammarError::Help
-            } else {
-                GrammarError::Unknown(name.to_owned())
-            });
+            return Err(if help { GrammarError::Help } else { GrammarError::Unknown(name.to_owned()) });
         };
         let value = match (arity, attached) {
             (_, Some(value)) => value,
             (Arity::Boolean, None) => "true".to_owned(),
-            (Arity::Valued, None) => rest
-                .next()
-                .cloned()
-                .ok_or_else(|| GrammarError::ValueMissing(name.to_owned()))?,
+            (Arity::Valued, None) => {
+                rest.next().cloned().ok_or_else(|| GrammarError::ValueMissing(name.to_owned()))?
+            }
         };
         check(name, &value).map_err(|cause| GrammarError::Value(refusal(arity, name, &value, &cause)))?;
-        line.flags.push(Given {
-            name: name.to_owned(),
-            value,
-        });
+        line.flags.push(Given { name: name.to_owned(), value });
     }
     Ok(line)
 }
@@ -150,10 +142,7 @@ mod tests {
     }
 
     fn given(pairs: &[(&str, &str)]) -> Vec<Given> {
-        let own = |&(name, value): &(&str, &str)| Given {
-            name: name.to_owned(),
-            value: value.to_owned(),
-        };
+        let own = |&(name, value): &(&str, &str)| Given { name: name.to_owned(), value: value.to_owned() };
         pairs.iter().map(own).collect()
     }
 
@@ -167,10 +156,7 @@ mod tests {
             ("--flag=", given(&[("flag", "")])),
             ("--flag --other", given(&[("flag", "--other")])),
             ("--switch", given(&[("switch", "true")])),
-            (
-                "--switch=false --flag 1",
-                given(&[("switch", "false"), ("flag", "1")]),
-            ),
+            ("--switch=false --flag 1", given(&[("switch", "false"), ("flag", "1")])),
             ("--flag a --flag b", given(&[("flag", "a"), ("flag", "b")])),
         ] {
             assert_eq!(read(line), Ok(CommandLine { flags, stray: None }), "{line}");
@@ -199,10 +185,7 @@ mod tests {
             ("--flag", "flag needs an argument: -flag"),
             ("---flag", "bad flag syntax: ---flag"),
             ("--=x", "bad flag syntax: --=x"),
-            (
-                "--switch=maybe",
-                "invalid boolean value \"maybe\" for -switch: parse error",
-            ),
+            ("--switch=maybe", "invalid boolean value \"maybe\" for -switch: parse error"),
             ("--flag bad", "invalid value \"bad\" for flag -flag: parse error"),
         ] {
             assert_eq!(read(line).expect_err(line).to_string(), message);

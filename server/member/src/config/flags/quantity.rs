@@ -97,26 +97,12 @@ mod tests {
             ("0x1B", 27),
             ("1_000", 1000),
         ] {
-            assert_eq!(
-                (size(text), signed_size(text)),
-                (Ok(bytes), Ok(bytes as i64)),
-                "{text}"
-            );
+            assert_eq!((size(text), signed_size(text)), (Ok(bytes), Ok(bytes as i64)), "{text}");
         }
         assert_eq!(signed_size("-1GiB"), Ok(-1 << 30));
-        for text in [
-            "",
-            "GiB",
-            ".GiB",
-            "1.5",
-            "1 ",
-            "1.2.3MB",
-            "8GiBs",
-            "8iB",
-            "8é",
-            "--1MB",
-            "99999999999TiB",
-        ] {
+        for text in
+            ["", "GiB", ".GiB", "1.5", "1 ", "1.2.3MB", "8GiBs", "8iB", "8é", "--1MB", "99999999999TiB"]
+        {
             assert!(signed_size(text).unwrap_err().contains("such as 8GiB"), "{text}");
         }
         assert!(size("-1MB").is_err());
@@ -124,10 +110,7 @@ mod tests {
 
     #[test]
     fn a_count_of_milliseconds_may_be_a_duration() {
-        assert_eq!(
-            ["100", "100ms", "1.5s"].map(|text| ticks(text, "ms")),
-            [Ok(100), Ok(100), Ok(1500)]
-        );
+        assert_eq!(["100", "100ms", "1.5s"].map(|text| ticks(text, "ms")), [Ok(100), Ok(100), Ok(1500)]);
         assert_eq!(ticks("1d", "s"), Ok(86_400));
         assert!(ticks("1500ms", "s").is_err() && ticks("-1s", "s").is_err());
     }

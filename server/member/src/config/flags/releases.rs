@@ -83,14 +83,8 @@ const STRICT_AUTH: Since = [42, 28, 9, 0];
 
 /// The flags that take a list of names, and the first releases that split that list. An earlier one takes it
 /// for one name, and so refuses every certificate. Source: etcd's pull request 18160.
-const NAME_LISTS: ([&str; 3], Since) = (
-    [
-        "client-cert-allowed-hostname",
-        "peer-cert-allowed-cn",
-        "peer-cert-allowed-hostname",
-    ],
-    [NO, 15, 0, 0],
-);
+const NAME_LISTS: ([&str; 3], Since) =
+    (["client-cert-allowed-hostname", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"], [NO, 15, 0, 0]);
 
 /// How a release would treat some settings.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -111,10 +105,7 @@ impl Release {
     /// Parses a version such as `3.5.21`, `v3.5.21` or `3.5.21-0`. Returns `None` unless it is from 3.4 to
     /// 3.7.
     pub fn parse(version: &str) -> Option<Self> {
-        let (minor, rest) = version
-            .trim_start_matches('v')
-            .strip_prefix("3.")?
-            .split_once('.')?;
+        let (minor, rest) = version.trim_start_matches('v').strip_prefix("3.")?.split_once('.')?;
         let patch = rest.split(|character: char| !character.is_ascii_digit()).next()?;
         Some(Self {
             minor: minor.parse().ok().filter(|minor| (4..=7).contains(minor))?,
@@ -155,27 +146,18 @@ impl Release {
             };
             let (name, value) = match flag.split_once('=') {
                 Some((name, value)) => (name, Some(value)),
-                None => (
-                    flag,
-                    words.next_if(|next| !next.starts_with('-')).map(String::as_str),
-                ),
+                None => (flag, words.next_if(|next| !next.starts_with('-')).map(String::as_str)),
             };
             given_names.push(name);
             if !self.has_flag(name) {
-                let advice = self
-                    .equivalent(name, value)
-                    .map(|other| format!(" (write {other} instead)"));
-                review
-                    .refusals
-                    .push(format!("it has no flag --{name}{}", advice.unwrap_or_default()));
+                let advice = self.equivalent(name, value).map(|other| format!(" (write {other} instead)"));
+                review.refusals.push(format!("it has no flag --{name}{}", advice.unwrap_or_default()));
             } else if let Some(fault) = value.and_then(|value| self.fault_in_value(name, value)) {
                 review.refusals.push(format!("--{name} {fault}"));
             }
         }
         for (variable, value) in variables.iter().filter(|(_, value)| !value.is_empty()) {
-            let Some(name) = variable
-                .strip_prefix("ETCD_")
-                .map(|rest| rest.to_lowercase().replace('_', "-"))
+            let Some(name) = variable.strip_prefix("ETCD_").map(|rest| rest.to_lowercase().replace('_', "-"))
             else {
                 continue;
             };
@@ -184,9 +166,7 @@ impl Release {
                     review.ignored_variables.push(variable.clone());
                 }
             } else if given_names.contains(&&*name) {
-                review
-                    .refusals
-                    .push(format!("{variable} and --{name} are both set"));
+                review.refusals.push(format!("{variable} and --{name} are both set"));
             } else if let Some(fault) = self.fault_in_value(&name, value) {
                 review.refusals.push(format!("{variable} {fault}"));
             }
@@ -203,14 +183,10 @@ impl Release {
         // Kelson's parser also takes days, which Go's does not.
         let is_duration = go_value::parse_duration(value).is_ok() && !value.contains('d');
         let (is_valid, fault) = match find(name).or(renamed(name))?.kind {
-            Kind::Int => (
-                go_value::parse_int(value).is_ok(),
-                "must be a number without a unit",
-            ),
-            Kind::Uint | Kind::Uint32 => (
-                go_value::parse_uint(value).is_ok(),
-                "must be a number without a unit",
-            ),
+            Kind::Int => (go_value::parse_int(value).is_ok(), "must be a number without a unit"),
+            Kind::Uint | Kind::Uint32 => {
+                (go_value::parse_uint(value).is_ok(), "must be a number without a unit")
+            }
             Kind::Bool => (go_value::parse_bool(value).is_ok(), "must be true or false"),
             Kind::Duration => (is_duration, "must be a duration in h, m, s or ms"),
             Kind::Gates if self.minor < 7 => {
@@ -231,28 +207,16 @@ impl Release {
         if name == "feature-gates" {
             let former_flag = |setting: &str| {
                 let (gate, state) = setting.trim().split_once('=')?;
-                let flag = format!(
-                    "experimental-{}",
-                    GATES.iter().find(|known| known.name == gate)?.former_flag
-                );
+                let flag =
+                    format!("experimental-{}", GATES.iter().find(|known| known.name == gate)?.former_flag);
                 self.has_flag(&flag).then(|| format!("--{flag}={state}"))
             };
-            return Some(
-                value?
-                    .split(',')
-                    .map(former_flag)
-                    .collect::<Option<Vec<_>>>()?
-                    .join(" "),
-            );
+            return Some(value?.split(',').map(former_flag).collect::<Option<Vec<_>>>()?.join(" "));
         }
         let other_name = match name.strip_prefix("experimental-") {
             Some(rest) => match GATES.iter().find(|gate| gate.former_flag == rest) {
                 Some(gate) if self.has_flag("feature-gates") => {
-                    return Some(format!(
-                        "--feature-gates={}={}",
-                        gate.name,
-                        value.unwrap_or("true")
-                    ));
+                    return Some(format!("--feature-gates={}={}", gate.name, value.unwrap_or("true")));
                 }
                 _ => rest.to_owned(),
             },
@@ -275,13 +239,9 @@ mod tests {
     fn kubeadms_flags_fit_only_the_release_that_they_were_written_for() {
         let new = "--name=a --feature-gates=InitialCorruptCheck=true --watch-progress-notify-interval=5s";
         let old = "--name a --experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval=5s";
-        for (version, line) in [
-            ("3.4.13", old),
-            ("3.5.1", old),
-            ("3.6.4", old),
-            ("3.6.4", new),
-            ("3.7.1", new),
-        ] {
+        for (version, line) in
+            [("3.4.13", old), ("3.5.1", old), ("3.6.4", old), ("3.6.4", new), ("3.7.1", new)]
+        {
             assert_eq!(refusals(version, line), [""; 0], "{version}");
         }
         assert_eq!(
@@ -327,10 +287,7 @@ mod tests {
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let review = Release::parse("3.7.1").unwrap().review(&[], &variables);
         assert_eq!(review.ignored_variables, ["ETCD_FAIRNESS"]);
-        assert_eq!(
-            review.refusals,
-            ["ETCD_QUOTA_BACKEND_BYTES must be a number without a unit"]
-        );
+        assert_eq!(review.refusals, ["ETCD_QUOTA_BACKEND_BYTES must be a number without a unit"]);
     }
 
     #[test]
@@ -338,25 +295,16 @@ mod tests {
         for image in ["registry.example:5000/etcd:3.5.21-0", "etcd:v3.5.21@sha256:ab"] {
             assert_eq!(Release::of_image(image), Release::parse("3.5.21"));
         }
-        for image in [
-            "host:3.5.1/etcd",
-            "etcd@sha256:ab",
-            "etcd:latest",
-            "etcd:3.8.0",
-            "etcd:3.5",
-        ] {
+        for image in ["host:3.5.1/etcd", "etcd@sha256:ab", "etcd:latest", "etcd:3.8.0", "etcd:3.5"] {
             assert_eq!(Release::of_image(image), None, "{image}");
         }
     }
 
     #[test]
     fn the_auth_rules_changed_in_three_patch_releases() {
-        for (before, first) in [
-            ("3.4.41", "3.4.42"),
-            ("3.5.27", "3.5.28"),
-            ("3.6.8", "3.6.9"),
-            ("3.4.23", "3.7.0"),
-        ] {
+        for (before, first) in
+            [("3.4.41", "3.4.42"), ("3.5.27", "3.5.28"), ("3.6.8", "3.6.9"), ("3.4.23", "3.7.0")]
+        {
             assert!(!Release::parse(before).unwrap().has_strict_auth());
             assert!(Release::parse(first).unwrap().has_strict_auth());
         }

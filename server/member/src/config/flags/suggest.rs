@@ -12,16 +12,11 @@ pub fn closest<'a>(typed: &str, known: &[&'a str]) -> Option<&'a str> {
         return None;
     }
     let typed = typed.to_ascii_lowercase().replace('_', "-");
-    let distances = known
-        .iter()
-        .map(|name| (strsim::osa_distance(&typed, name), *name));
-    let near = distances
-        .min()
-        .filter(|(edits, _)| *edits <= (typed.len() + 1) / 4);
+    let distances = known.iter().map(|name| (strsim::osa_distance(&typed, name), *name));
+    let near = distances.min().filter(|(edits, _)| *edits <= (typed.len() + 1) / 4);
     near.map(|(_, name)| name).or_else(|| {
-        let mut containing = known
-            .iter()
-            .filter(|name| typed.len() >= FRAGMENT_BYTES_MIN && name.contains(&typed));
+        let mut containing =
+            known.iter().filter(|name| typed.len() >= FRAGMENT_BYTES_MIN && name.contains(&typed));
         match (containing.next(), containing.next()) {
             (Some(only), None) => Some(*only),
             _ => None,

@@ -13,13 +13,7 @@ const fn flag(
     support: Support,
     usage: &'static str,
 ) -> Flag {
-    Flag {
-        name,
-        kind,
-        default,
-        standing: support,
-        usage,
-    }
+    Flag { name, kind, default, standing: support, usage }
 }
 
 const OWN_LOG: Support =

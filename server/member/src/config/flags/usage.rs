@@ -80,12 +80,7 @@ mod tests {
     #[test]
     fn usage_names_the_flags_everybody_sets() {
         let usage = usage();
-        for flag in [
-            "--name 'default'",
-            "--listen-client-urls",
-            "--initial-cluster-token",
-            "--log-level",
-        ] {
+        for flag in ["--name 'default'", "--listen-client-urls", "--initial-cluster-token", "--log-level"] {
             assert!(usage.contains(flag), "{flag}");
         }
     }

@@ -21,10 +21,7 @@ pub(crate) struct Flaw {
 
 impl Flaw {
     pub(crate) fn new(rule: &str, cause: String) -> Self {
-        Self {
-            rule: bounded(rule),
-            cause,
-        }
+        Self { rule: bounded(rule), cause }
     }
 }
 
@@ -47,26 +44,18 @@ pub(super) fn find(rules: &PrefixRules, texts: &[&str], quota_bytes: Option<u64>
 /// Whether the prefix in the rule `text` seems to include the syntax of YAML, a shell or a template, or an
 /// invisible character.
 fn has_stray_text(text: &str) -> bool {
-    let pattern = text
-        .rsplit_once('=')
-        .map_or(text, |(pattern, _)| pattern)
-        .trim_end();
+    let pattern = text.rsplit_once('=').map_or(text, |(pattern, _)| pattern).trim_end();
     let before_slash = pattern.split('/').next().unwrap_or_default();
     let is_quote = |character| matches!(character, '"' | '\'' | '`' | '\u{2018}'..='\u{201f}');
     let is_invisible = |character: char| {
         character.is_control()
-            || matches!(
-                character,
-                '\u{a0}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'
-            )
+            || matches!(character, '\u{a0}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
     };
     pattern.contains(is_quote)
         || pattern.contains(is_invisible)
         || pattern.starts_with(['-', '#', ';', '[', '|', '>', '^', '$'])
         || before_slash.ends_with(r"\n")
-        || [" /", "/ ", " #", "=/", "/=", ";/", "${", "$(", "{{"]
-            .iter()
-            .any(|stray| pattern.contains(stray))
+        || [" /", "/ ", " #", "=/", "/=", ";/", "${", "$(", "{{"].iter().any(|stray| pattern.contains(stray))
 }
 
 /// Returns the position of the wildcard with a limit that has `prefix` as a child.
@@ -89,10 +78,7 @@ fn missing_slash(rules: &PrefixRules, rule: &PrefixRule) -> Option<String> {
     let wildcard = wildcard_above(rules, &[&rule.prefix[..], b"/"].concat())?;
     let raises = rule.limit_bytes.is_none() || rule.limit_bytes > rules.0[wildcard].limit_bytes;
     raises.then(|| {
-        format!(
-            "does not replace the limit of rule {}, because its prefix does not end in /",
-            wildcard + 1
-        )
+        format!("does not replace the limit of rule {}, because its prefix does not end in /", wildcard + 1)
     })
 }
 
@@ -105,9 +91,8 @@ fn of_limit(rules: &PrefixRules, position: usize, bytes: u64, quota_bytes: Optio
     if replaces_wildcard(rules, rule) {
         return None;
     }
-    if let Some(outer) = rules
-        .limits_of(&rule.prefix)
-        .find(|outer| outer.rule != position && outer.bytes <= bytes)
+    if let Some(outer) =
+        rules.limits_of(&rule.prefix).find(|outer| outer.rule != position && outer.bytes <= bytes)
     {
         return Some(format!(
             "has no effect, because rule {} limits the same keys to {} bytes",
@@ -133,17 +118,13 @@ fn of_exemption(rules: &PrefixRules, rule: &PrefixRule) -> Option<String> {
     if replaces_wildcard(rules, rule) {
         return None;
     }
-    missing_slash(rules, rule).or(Some(
-        "has no effect, because it names no child of a wildcard with a limit".to_owned(),
-    ))
+    missing_slash(rules, rule)
+        .or(Some("has no effect, because it names no child of a wildcard with a limit".to_owned()))
 }
 
 /// Tries the `exemption` on any child, and on each child that a rule names. `below` is what follows its star.
 fn of_star_exemption(rules: &PrefixRules, exemption: &PrefixRule, below: &[u8]) -> Option<String> {
-    let related = rules
-        .0
-        .iter()
-        .filter(|rule| rule.prefix.starts_with(&exemption.prefix));
+    let related = rules.0.iter().filter(|rule| rule.prefix.starts_with(&exemption.prefix));
     let mut keys = related.map(|rule| {
         let sample = [&rule.prefix[..], ANY_CHILD].concat();
         [child_of(exemption.prefix.len(), &sample).0, below].concat()

@@ -53,10 +53,7 @@ impl PrefixRules {
         let mut rules: Vec<PrefixRule> = Vec::new();
         for text in items(list) {
             let invalid = |cause: &str| {
-                format!(
-                    "--quota-prefix-bytes has an invalid rule \"{}\": {cause}",
-                    bounded(text)
-                )
+                format!("--quota-prefix-bytes has an invalid rule \"{}\": {cause}", bounded(text))
             };
             let rule = PrefixRule::parse(text).map_err(invalid)?;
             if rules.iter().any(|earlier| earlier.has_pattern_of(&rule)) {
@@ -122,21 +119,13 @@ impl PrefixRules {
     }
 
     fn limit_without_exemptions<'key>(&self, rule: usize, key: &'key [u8]) -> Option<Limit<'key>> {
-        let PrefixRule {
-            prefix,
-            is_wildcard,
-            limit_bytes,
-            ..
-        } = &self.0[rule];
+        let PrefixRule { prefix, is_wildcard, limit_bytes, .. } = &self.0[rule];
         if !key.starts_with(prefix) {
             return None;
         }
         let prefix = if *is_wildcard {
             let (child, is_prefix) = child_of(prefix.len(), key);
-            let has_own_rule = self
-                .0
-                .iter()
-                .any(|other| other.is_literal() && other.prefix == child);
+            let has_own_rule = self.0.iter().any(|other| other.is_literal() && other.prefix == child);
             if !is_prefix || has_own_rule {
                 return None;
             }
@@ -144,11 +133,7 @@ impl PrefixRules {
         } else {
             &key[..prefix.len()]
         };
-        Some(Limit {
-            rule,
-            prefix,
-            bytes: (*limit_bytes)?,
-        })
+        Some(Limit { rule, prefix, bytes: (*limit_bytes)? })
     }
 }
 
@@ -164,9 +149,8 @@ impl PrefixRule {
         if has_rule_inside(pattern, has_unit) {
             return Err("separate rules by commas");
         }
-        let at_star = pattern
-            .split_once(WILDCARD)
-            .filter(|(parent, _)| parent.is_empty() || parent.ends_with('/'));
+        let at_star =
+            pattern.split_once(WILDCARD).filter(|(parent, _)| parent.is_empty() || parent.ends_with('/'));
         let (prefix, rest) = at_star.unwrap_or((pattern, ""));
         if prefix.contains('*') || rest.contains('*') {
             return Err(
@@ -176,9 +160,8 @@ impl PrefixRule {
         if !rest.is_empty() && size >= 0 {
             return Err("* can only be the last segment, except in an exemption such as /*/leases/=-1");
         }
-        let (prefix, rest) = unescape(prefix)
-            .zip(unescape(rest))
-            .ok_or(r"the only escapes are \\ and \xNN")?;
+        let (prefix, rest) =
+            unescape(prefix).zip(unescape(rest)).ok_or(r"the only escapes are \\ and \xNN")?;
         if prefix.len() + rest.len() > PREFIX_BYTES_MAX {
             return Err("the prefix is longer than 1024 bytes");
         }
@@ -229,10 +212,7 @@ fn has_rule_inside(pattern: &str, has_unit: bool) -> bool {
     let parse_size = if has_unit { signed_size } else { parse_int };
     let is_separator = |character: char| character.is_whitespace() || character == ';';
     let mut after_signs = pattern.split('=').skip(1);
-    after_signs.any(|rest| {
-        rest.split_once(is_separator)
-            .is_some_and(|(size, _)| parse_size(size).is_ok())
-    })
+    after_signs.any(|rest| rest.split_once(is_separator).is_some_and(|(size, _)| parse_size(size).is_ok()))
 }
 
 /// Writes the rules as the flag takes them.
@@ -242,9 +222,7 @@ impl fmt::Display for PrefixRules {
             let [prefix, rest] = [&rule.prefix, rule.below_child.as_deref().unwrap_or_default()]
                 .map(|part| escape(part).replace('*', r"\x2a").replace(',', r"\x2c"));
             let star = if rule.is_literal() { "" } else { WILDCARD };
-            let limit = rule
-                .limit_bytes
-                .map_or("-1".to_owned(), |bytes| bytes.to_string());
+            let limit = rule.limit_bytes.map_or("-1".to_owned(), |bytes| bytes.to_string());
             format!("{prefix}{star}{rest}={limit}")
         };
         formatter.write_str(&self.0.iter().map(text).collect::<Vec<_>>().join(","))
@@ -260,11 +238,7 @@ mod tests {
         let rules = PrefixRules::parse("/r/*/=10, /r/pods/=20, /r/leases/=-1, /r/=0x1e, /r/a/b/=5,").unwrap();
         let limits = |key: &str| {
             let text = |limit: Limit<'_>| format!("{}={}", escape(limit.prefix), limit.bytes);
-            rules
-                .limits_of(key.as_bytes())
-                .map(text)
-                .collect::<Vec<_>>()
-                .join(" ")
+            rules.limits_of(key.as_bytes()).map(text).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(limits("/r/jobs/x"), "/r/jobs/=10 /r/=30");
         assert_eq!(limits("/r/pods/x"), "/r/pods/=20 /r/=30");
@@ -289,10 +263,7 @@ mod tests {
             ("/", &[99]),
         ] {
             assert_eq!(
-                rules
-                    .limits_of(key.as_bytes())
-                    .map(|limit| limit.bytes)
-                    .collect::<Vec<_>>(),
+                rules.limits_of(key.as_bytes()).map(|limit| limit.bytes).collect::<Vec<_>>(),
                 expected,
                 "{key}"
             );
@@ -317,10 +288,7 @@ mod tests {
     fn the_text_of_the_rules_parses_to_the_same_rules() {
         let rules = PrefixRules::parse(r"*/=1,a=b\x2c\x2a\x00=1_000,/none/=-5,/default/=0").unwrap();
         assert_eq!(rules.all()[1].prefix, b"a=b,*\0");
-        assert_eq!(
-            rules.to_string(),
-            r"*/=1,a=b\x2c\x2a\x00=1000,/none/=-1,/default/=2147483648"
-        );
+        assert_eq!(rules.to_string(), r"*/=1,a=b\x2c\x2a\x00=1000,/none/=-1,/default/=2147483648");
         assert_eq!(PrefixRules::parse(&rules.to_string()), Ok(rules));
     }
 
@@ -346,17 +314,8 @@ mod tests {
             let error = PrefixRules::parse(&format!("/ok/=1,{rule}")).unwrap_err();
             assert!(error.contains(&format!("\"{}\"", bounded(rule))), "{error}");
         }
-        let many = |count| {
-            (0..count)
-                .map(|number| format!("/{number}/=1"))
-                .collect::<Vec<_>>()
-                .join(",")
-        };
+        let many = |count| (0..count).map(|number| format!("/{number}/=1")).collect::<Vec<_>>().join(",");
         assert!(PrefixRules::parse(&many(64)).is_ok());
-        assert!(
-            PrefixRules::parse(&many(65))
-                .unwrap_err()
-                .contains("\"/64/=1\": there can be at most 64")
-        );
+        assert!(PrefixRules::parse(&many(65)).unwrap_err().contains("\"/64/=1\": there can be at most 64"));
     }
 }

@@ -32,19 +32,15 @@ impl Call {
     ) -> Result<Self, Failure> {
         let mut interruption = Interruption::new(gateway, rpc, headers)?;
         let source = source(gateway);
-        let body = interruption
-            .guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(source)))
-            .await??;
+        let body =
+            interruption.guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(source))).await??;
         let mut request = Request::new(body.boxed_unsync());
         request.extensions_mut().insert(gateway.peer.clone());
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(&rpc.path);
         *request.headers_mut() = metadata::forwarded(headers);
         let Ok(response) = interruption.guard(gateway.router.begin(request)).await?;
-        Ok(Self {
-            responses: Responses::new(rpc, response),
-            interruption,
-        })
+        Ok(Self { responses: Responses::new(rpc, response), interruption })
     }
 
     /// Returns the next piece of JSON, or `None` once the call has succeeded. An error ends the call.
@@ -82,10 +78,7 @@ impl Interruption {
                 else => std::future::pending().await,
             }
         };
-        Ok(Self {
-            deadline,
-            error: error.boxed(),
-        })
+        Ok(Self { deadline, error: error.boxed() })
     }
 
     /// Runs `step` unless the call is interrupted first. Must not be called again after an error.

@@ -7,9 +7,8 @@ use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::encode::{GRPC_MESSAGE, GRPC_STATUS};
 
 /// The HTTP status for each gRPC code, by its number. Source: grpc-gateway's `HTTPStatusFromCode`.
-const HTTP_STATUS: [u16; 17] = [
-    200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401,
-];
+const HTTP_STATUS: [u16; 17] =
+    [200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401];
 
 /// The reason that a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,10 +20,7 @@ pub(crate) struct Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        Self {
-            code: error.code().number(),
-            message: error.text().to_owned(),
-        }
+        Self { code: error.code().number(), message: error.text().to_owned() }
     }
 }
 
@@ -35,13 +31,8 @@ impl Failure {
         if code == 0 {
             return Some(Ok(()));
         }
-        let message = headers
-            .get(GRPC_MESSAGE)
-            .map(|message| percent_decoded_lossy(message.as_bytes()));
-        Some(Err(Self {
-            code,
-            message: message.unwrap_or_default(),
-        }))
+        let message = headers.get(GRPC_MESSAGE).map(|message| percent_decoded_lossy(message.as_bytes()));
+        Some(Err(Self { code, message: message.unwrap_or_default() }))
     }
 
     /// The status of a response that carries only this failure.
@@ -61,10 +52,7 @@ impl Failure {
     /// such as etcd3-py and Patroni before 4.1.1 read only that field.
     pub(crate) fn to_json(&self) -> String {
         let message = serde_json::Value::from(self.message.as_str());
-        format!(
-            r#"{{"error":{message},"code":{},"message":{message}}}"#,
-            self.code
-        )
+        format!(r#"{{"error":{message},"code":{},"message":{message}}}"#, self.code)
     }
 
     /// The last line of a failed stream.
@@ -84,14 +72,8 @@ mod tests {
         let response = crate::rpc::grpc::encode::failure(&error);
         let failure = Failure::status_in(response.headers()).unwrap().unwrap_err();
         let text = r#""100%41 \"é\"\r\n""#;
-        assert_eq!(
-            failure.to_json(),
-            format!(r#"{{"error":{text},"code":5,"message":{text}}}"#)
-        );
-        assert_eq!(
-            failure.to_line().trim_end(),
-            format!(r#"{{"error":{{"code":5,"message":{text}}}}}"#)
-        );
+        assert_eq!(failure.to_json(), format!(r#"{{"error":{text},"code":5,"message":{text}}}"#));
+        assert_eq!(failure.to_line().trim_end(), format!(r#"{{"error":{{"code":5,"message":{text}}}}}"#));
         assert_eq!(failure.http_status(), StatusCode::NOT_FOUND);
     }
 }

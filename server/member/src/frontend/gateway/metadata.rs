@@ -10,10 +10,7 @@ pub(super) fn forwarded(request: &HeaderMap) -> HeaderMap {
     }
     for (name, value) in request {
         // Names that begin with `grpc-` control the protocol, which is the gateway's own concern.
-        let name = name
-            .as_str()
-            .strip_prefix("grpc-metadata-")
-            .filter(|name| !name.starts_with("grpc-"));
+        let name = name.as_str().strip_prefix("grpc-metadata-").filter(|name| !name.starts_with("grpc-"));
         if let Some(Ok(name)) = name.map(HeaderName::try_from) {
             metadata.append(name, value.clone());
         }
@@ -42,11 +39,8 @@ mod tests {
             ("grpc-metadata-grpc-encoding", "gzip"),
             ("grpc-metadata-content-type", "text/plain"),
         ]);
-        let expected = headers(&[
-            ("authorization", "a"),
-            ("token", "b"),
-            ("content-type", "application/grpc"),
-        ]);
+        let expected =
+            headers(&[("authorization", "a"), ("token", "b"), ("content-type", "application/grpc")]);
         assert_eq!(forwarded(&request), expected);
     }
 }

@@ -46,11 +46,7 @@ impl Outbox {
     /// so that none of tungstenite's frames is half written, and again afterwards to send the frame.
     pub(super) fn push_frame(&self, kind: Data, is_final: bool, mut parts: Vec<Bytes>) {
         let length: usize = parts.iter().map(Bytes::len).sum();
-        let header = FrameHeader {
-            is_final,
-            opcode: OpCode::Data(kind),
-            ..FrameHeader::default()
-        };
+        let header = FrameHeader { is_final, opcode: OpCode::Data(kind), ..FrameHeader::default() };
         let mut head = Vec::new();
         (header.format(length as u64, &mut head)).expect("writing to a vector cannot fail");
         if length <= COPIED_BYTES_MAX {
@@ -148,10 +144,7 @@ mod tests {
         let (stream, mut client) = tokio::io::duplex(1 << 20);
         let (outbox, began) = (Outbox::default(), Instant::now());
         outbox.push_frame(Data::Text, true, vec![vec![0; bytes].into()]);
-        let mut connection = Connection {
-            stream,
-            outbox: outbox.clone(),
-        };
+        let mut connection = Connection { stream, outbox: outbox.clone() };
         let reading = async {
             let mut buffer = vec![0; 1 << 20];
             loop {

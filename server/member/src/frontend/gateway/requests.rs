@@ -58,13 +58,7 @@ impl Requests {
         limit: usize,
         source: Option<Source>,
     ) -> Result<impl Body<Data = Bytes, Error = ClientError> + Send + Unpin + 'static, ClientError> {
-        let mut requests = Self {
-            input,
-            chunk: Bytes::new(),
-            message_type: rpc.request(),
-            limit,
-            source,
-        };
+        let mut requests = Self { input, chunk: Bytes::new(), message_type: rpc.request(), limit, source };
         let first = requests.next().await.map_err(|refusal| match refusal {
             Refusal::TooLarge(length) => too_large(length, limit),
             Refusal::Invalid(error) | Refusal::Other(error) => error,

@@ -92,16 +92,11 @@ impl Responses {
             if self.printer.is_none() && self.wire.len() >= PREFIX_BYTES {
                 self.wire.advance(1);
                 json.extend_from_slice(before.as_bytes());
-                self.printer = Some(Printer::new(
-                    self.rpc.response(),
-                    self.wire.get_u32() as usize,
-                    &mut json,
-                ));
+                self.printer =
+                    Some(Printer::new(self.rpc.response(), self.wire.get_u32() as usize, &mut json));
             }
             if let Some(printer) = &mut self.printer
-                && printer
-                    .print(&mut self.wire, &mut json)
-                    .map_err(|_| malformed())?
+                && printer.print(&mut self.wire, &mut json).map_err(|_| malformed())?
             {
                 if is_whole && self.rpc.path == SNAPSHOT_PATH {
                     state_empty_blob(&mut json);
@@ -114,17 +109,10 @@ impl Responses {
                 break false;
             }
             if !self.fill().await? {
-                return if self.printer.is_none() {
-                    Ok(None)
-                } else {
-                    Err(malformed())
-                };
+                return if self.printer.is_none() { Ok(None) } else { Err(malformed()) };
             }
         };
-        let json = Bytes::from_owner(Converted {
-            json,
-            _frame: self.frame.clone(),
-        });
+        let json = Bytes::from_owner(Converted { json, _frame: self.frame.clone() });
         // Read a unary call's trailers now, so that the metrics record its final status. Any further data is
         // an error.
         if is_last && !self.rpc.streams_responses && self.fill().await? {

@@ -33,10 +33,7 @@ pub(super) const ROUTES: &[(&str, &str)] = &[
     ("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV"),
     ("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot"),
     ("maintenance/status", "/etcdserverpb.Maintenance/Status"),
-    (
-        "maintenance/transfer-leadership",
-        "/etcdserverpb.Maintenance/MoveLeader",
-    ),
+    ("maintenance/transfer-leadership", "/etcdserverpb.Maintenance/MoveLeader"),
     ("auth/authenticate", "/etcdserverpb.Auth/Authenticate"),
     ("auth/disable", "/etcdserverpb.Auth/AuthDisable"),
     ("auth/enable", "/etcdserverpb.Auth/AuthEnable"),
@@ -87,10 +84,7 @@ mod tests {
     #[test]
     fn every_route_has_an_rpc_and_every_rpc_of_etcd_a_route() {
         for (route, rpc) in ROUTES {
-            assert_eq!(
-                find(&format!("/v3/{route}")).map(|rpc| rpc.path.as_str()),
-                Some(*rpc)
-            );
+            assert_eq!(find(&format!("/v3/{route}")).map(|rpc| rpc.path.as_str()), Some(*rpc));
         }
         for method in METHODS {
             let path = format!("/{}/{}", method.service, method.name);

@@ -19,9 +19,7 @@ use crate::rpc::errors::ClientError;
 pub fn check_request(body: &[u8]) {
     let scanned = scan(body, usize::MAX);
     assert_eq!(scan(body, 1), scanned);
-    let is_whole = scanned
-        .as_ref()
-        .is_ok_and(|json| json.trim_ascii() == body.trim_ascii());
+    let is_whole = scanned.as_ref().is_ok_and(|json| json.trim_ascii() == body.trim_ascii());
     // serde_json also refuses deep nesting, huge numbers and invalid Unicode, which is not a matter of
     // syntax.
     match serde_json::from_slice::<serde_json::Value>(body) {
@@ -42,10 +40,9 @@ pub fn check_request(body: &[u8]) {
         let again = to_wire::convert(message_type, &printed).expect("printed JSON converts");
         assert_eq!(print(message_type, &again, usize::MAX), printed);
         match *path {
-            "/etcdserverpb.KV/Txn" => assert_eq!(
-                pb::TxnRequest::decode(&*wire).ok(),
-                pb::TxnRequest::decode(&*again).ok()
-            ),
+            "/etcdserverpb.KV/Txn" => {
+                assert_eq!(pb::TxnRequest::decode(&*wire).ok(), pb::TxnRequest::decode(&*again).ok())
+            }
             "/etcdserverpb.KV/Range" => assert_same::<pb::RangeRequest>(&wire, &again),
             "/etcdserverpb.Watch/Watch" => assert_same::<pb::WatchRequest>(&wire, &again),
             "/etcdserverpb.Auth/UserAdd" => assert_same::<pb::AuthUserAddRequest>(&wire, &again),
@@ -74,10 +71,7 @@ pub(super) fn scan(body: &[u8], step: usize) -> Result<&[u8], ClientError> {
 pub(super) fn print(message_type: &'static MessageType, wire: &[u8], step: usize) -> Vec<u8> {
     let (mut json, mut buffer, mut chunks) = (Vec::new(), BytesMut::new(), wire.chunks(step));
     let mut printer = Printer::new(message_type, wire.len(), &mut json);
-    while !printer
-        .print(&mut buffer, &mut json)
-        .expect("the message is well-formed")
-    {
+    while !printer.print(&mut buffer, &mut json).expect("the message is well-formed") {
         buffer.extend_from_slice(chunks.next().expect("the message ends with its bytes"));
     }
     json

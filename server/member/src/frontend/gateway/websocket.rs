@@ -63,13 +63,8 @@ fn lists(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
 }
 
 fn items(headers: &HeaderMap, name: HeaderName, separator: char) -> impl Iterator<Item = &str> {
-    let values = headers
-        .get_all(name)
-        .into_iter()
-        .filter_map(|value| value.to_str().ok());
-    values
-        .flat_map(move |value| value.split(separator))
-        .map(str::trim)
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(move |value| value.split(separator)).map(str::trim)
 }
 
 /// Returns the response to the opening handshake, and the session if the handshake is valid.
@@ -82,10 +77,7 @@ pub(super) fn accept<B>(
     if request.method != Method::GET {
         return (refusal(StatusCode::METHOD_NOT_ALLOWED), None);
     }
-    let key = request
-        .headers
-        .get(header::SEC_WEBSOCKET_KEY)
-        .filter(|key| !key.is_empty());
+    let key = request.headers.get(header::SEC_WEBSOCKET_KEY).filter(|key| !key.is_empty());
     let has_version = lists(&request.headers, header::SEC_WEBSOCKET_VERSION, "13");
     let (Some(key), true, Some(upgrade)) = (key, has_version, request.extensions.remove::<OnUpgrade>())
     else {
@@ -101,26 +93,16 @@ pub(super) fn accept<B>(
     if items(&request.headers, header::SEC_WEBSOCKET_PROTOCOL, ',').next() == Some("Bearer") {
         response = response.header(header::SEC_WEBSOCKET_PROTOCOL, "Bearer");
     }
-    let response = response
-        .body(boxed(Default::default()))
-        .expect("the headers are constants and base64");
+    let response = response.body(boxed(Default::default())).expect("the headers are constants and base64");
     if let Some(credentials) = browser_credentials(&request.headers) {
         request.headers.insert(header::AUTHORIZATION, credentials);
     }
-    (
-        response,
-        Some(session(gateway.clone(), rpc, request.headers, upgrade).boxed()),
-    )
+    (response, Some(session(gateway.clone(), rpc, request.headers, upgrade).boxed()))
 }
 
 fn refusal(status: StatusCode) -> Response<GatewayBody> {
-    let mut reply = plain_text(
-        status,
-        format!("{}\n", status.canonical_reason().unwrap_or_default()),
-    );
-    reply
-        .headers_mut()
-        .insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+    let mut reply = plain_text(status, format!("{}\n", status.canonical_reason().unwrap_or_default()));
+    reply.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
     reply.map(boxed)
 }
 
@@ -129,9 +111,7 @@ fn browser_credentials(headers: &HeaderMap) -> Option<HeaderValue> {
     let cookie = items(headers, header::COOKIE, ';').find_map(|cookie| cookie.strip_prefix("token="));
     let mut protocols =
         items(headers, header::SEC_WEBSOCKET_PROTOCOL, ',').skip_while(|item| *item != "Bearer");
-    let token = cookie
-        .map(|token| token.trim_matches('"'))
-        .or_else(|| protocols.nth(1))?;
+    let token = cookie.map(|token| token.trim_matches('"')).or_else(|| protocols.nth(1))?;
     HeaderValue::try_from(format!("Bearer {token}")).ok()
 }
 
@@ -145,16 +125,11 @@ async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrad
         .max_frame_size(Some(gateway.json_bytes_max))
         .max_message_size(Some(gateway.json_bytes_max));
     let outbox = Outbox::default();
-    let connection = Connection {
-        stream: TokioIo::new(connection),
-        outbox: outbox.clone(),
-    };
+    let connection = Connection { stream: TokioIo::new(connection), outbox: outbox.clone() };
     let socket = Socket::from_raw_socket(connection, Role::Server, Some(config)).await;
     let (mut sink, mut source) = socket.split();
     let (requests, mut received) = mpsc::channel(1);
-    let input = futures::stream::poll_fn(move |cx| received.poll_recv(cx))
-        .map(Ok)
-        .boxed();
+    let input = futures::stream::poll_fn(move |cx| received.poll_recv(cx)).map(Ok).boxed();
     let results = Results {
         sink: &mut sink,
         outbox,
@@ -171,12 +146,7 @@ async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrad
     };
     let closing = async {
         // This fails if the client has closed first, and the next read then sends the reply.
-        let _ = sink
-            .send(Message::Close(Some(CloseFrame {
-                code,
-                reason: Default::default(),
-            })))
-            .await;
+        let _ = sink.send(Message::Close(Some(CloseFrame { code, reason: Default::default() }))).await;
         while let Some(Ok(_)) = source.next().await {}
     };
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, closing).await;
@@ -260,10 +230,8 @@ impl Results<'_> {
             && let Some(reservation) = self.reserve(json.len())
         {
             // The copy releases the gRPC frame behind `json`, for which the next one may be waiting.
-            self.collected.push(Bytes::from_owner(Collected {
-                json: json.to_vec(),
-                _reservation: reservation,
-            }));
+            self.collected
+                .push(Bytes::from_owner(Collected { json: json.to_vec(), _reservation: reservation }));
             return Ok(());
         }
         // A newline ends each line of a stream, and is not part of the message.
@@ -271,11 +239,7 @@ impl Results<'_> {
             json.truncate(json.len() - 1);
         }
         self.collected.push(json);
-        let kind = if self.is_partly_sent {
-            Data::Continue
-        } else {
-            Data::Text
-        };
+        let kind = if self.is_partly_sent { Data::Continue } else { Data::Text };
         self.is_partly_sent = !is_last;
         // With this mark, the budget closes a client that reads nothing while others wait for its memory.
         let _unread = std::mem::take(&mut self.flow).unread();

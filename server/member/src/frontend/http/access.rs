@@ -79,10 +79,7 @@ fn refuse_host<B>(settings: &HttpSettings, request: &Request<B>) -> Option<Reply
              This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n\n"
         )
     };
-    tracing::warn!(
-        host = bounded(host),
-        "rejecting HTTP request to prevent DNS rebinding attacks"
-    );
+    tracing::warn!(host = bounded(host), "rejecting HTTP request to prevent DNS rebinding attacks");
     Some(plain_text(StatusCode::MISDIRECTED_REQUEST, text))
 }
 
@@ -109,10 +106,7 @@ fn refuse_origin<B>(origins: &AllowList, arrival: &Arrival, request: &Request<B>
     // `https` and loopback URLs, and not all of them for a WebSocket.
     let is_own = match request.headers().get(FETCH_SITE) {
         Some(site) => site == "same-origin",
-        None => is_origin_of(
-            &origin,
-            authority_of(request).as_deref().unwrap_or(&arrival.authority),
-        ),
+        None => is_origin_of(&origin, authority_of(request).as_deref().unwrap_or(&arrival.authority)),
     };
     if is_own || lists(origins, &origin) || is_from_grpc_library(request) {
         return None;
@@ -143,10 +137,7 @@ fn lists(origins: &AllowList, origin: &str) -> bool {
 /// Returns the scheme of `origin`, and its authority without the default port.
 fn split_origin(origin: &str) -> (&str, &str) {
     let (scheme, authority) = origin.split_once("://").unwrap_or(("", origin));
-    (
-        scheme,
-        without_default_port(scheme, authority.trim_end_matches('/')),
-    )
+    (scheme, without_default_port(scheme, authority.trim_end_matches('/')))
 }
 
 fn without_default_port<'a>(scheme: &str, authority: &'a str) -> &'a str {
@@ -229,10 +220,7 @@ mod tests {
 
     #[test]
     fn only_a_grpc_library_may_send_any_origin() {
-        let arrival = Arrival {
-            is_secure: true,
-            authority: "m:2379".to_owned(),
-        };
+        let arrival = Arrival { is_secure: true, authority: "m:2379".to_owned() };
         for (version, content_type, site, is_served) in [
             (Version::HTTP_2, "application/grpc", None, true),
             (Version::HTTP_2, "application/grpc", Some("cross-site"), false),
@@ -247,24 +235,15 @@ mod tests {
                 request = request.header(FETCH_SITE, site);
             }
             let refusal = refuse_origin(&AllowList::default(), &arrival, &request.body(()).unwrap());
-            assert_eq!(
-                refusal.is_none(),
-                is_served,
-                "{version:?} {content_type} {site:?}"
-            );
+            assert_eq!(refusal.is_none(), is_served, "{version:?} {content_type} {site:?}");
         }
     }
 
     #[test]
     fn the_host_is_split_off_as_go_does() {
-        for (authority, host) in [
-            ("a:1", "a"),
-            ("a", "a"),
-            ("[::1]:1", "::1"),
-            ("[::1]", "[::1]"),
-            ("::1", "::1"),
-            ("", ""),
-        ] {
+        for (authority, host) in
+            [("a:1", "a"), ("a", "a"), ("[::1]:1", "::1"), ("[::1]", "[::1]"), ("::1", "::1"), ("", "")]
+        {
             assert_eq!(host_of(authority), host);
         }
     }

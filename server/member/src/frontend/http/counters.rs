@@ -25,15 +25,9 @@ pub(super) struct Counters {
 impl Default for Counters {
     fn default() -> Self {
         let checks = PROBES.iter().flat_map(|&(probe, checks)| {
-            checks
-                .iter()
-                .map(move |check| (probe, *check, Outcomes::default()))
+            checks.iter().map(move |check| (probe, *check, Outcomes::default()))
         });
-        Self {
-            healthy: AtomicU64::new(0),
-            unhealthy: AtomicU64::new(0),
-            checks: checks.collect(),
-        }
+        Self { healthy: AtomicU64::new(0), unhealthy: AtomicU64::new(0), checks: checks.collect() }
     }
 }
 
@@ -46,10 +40,8 @@ impl Counters {
 
     /// Counts the outcome of a check.
     pub(super) fn check(&self, probe: &str, check: Check, well: bool) {
-        let Some((_, _, outcomes)) = self
-            .checks
-            .iter()
-            .find(|(known, name, _)| *known == probe && *name == check)
+        let Some((_, _, outcomes)) =
+            self.checks.iter().find(|(known, name, _)| *known == probe && *name == check)
         else {
             return;
         };
@@ -61,21 +53,9 @@ impl Counters {
     /// Writes them as metrics.
     pub(super) fn write(&self, text: &mut Text) {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        text.counter(
-            "etcd_server_health_success",
-            "Healthy answers of /health.",
-            read(&self.healthy),
-        );
-        text.counter(
-            "etcd_server_health_failures",
-            "Unhealthy answers of /health.",
-            read(&self.unhealthy),
-        );
-        text.family(
-            "etcd_server_healthcheck",
-            "gauge",
-            "Latest outcome of a check of /livez or /readyz.",
-        );
+        text.counter("etcd_server_health_success", "Healthy answers of /health.", read(&self.healthy));
+        text.counter("etcd_server_health_failures", "Unhealthy answers of /health.", read(&self.unhealthy));
+        text.family("etcd_server_healthcheck", "gauge", "Latest outcome of a check of /livez or /readyz.");
         for (probe, check, outcomes) in &self.checks {
             let labels = [("type", *probe), ("name", check.name())];
             text.sample("etcd_server_healthcheck", &labels, read(&outcomes.latest));

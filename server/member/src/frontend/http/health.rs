@@ -48,11 +48,7 @@ async fn unhealthy(member: &dyn Member, query: &Query, serializable: bool) -> Op
     if !serializable && !member.has_leader() {
         return Some("RAFT NO LEADER".to_owned());
     }
-    let read = if serializable {
-        member.serializable_read()
-    } else {
-        member.linearizable_read().await
-    };
+    let read = if serializable { member.serializable_read() } else { member.linearizable_read().await };
     read.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
@@ -96,15 +92,7 @@ impl Check {
 /// The two probes with their checks.
 pub(super) const PROBES: [(&str, &[Check]); 2] = [
     ("livez", &[Check::SerializableRead]),
-    (
-        "readyz",
-        &[
-            Check::DataCorruption,
-            Check::SerializableRead,
-            Check::LinearizableRead,
-            Check::NonLearner,
-        ],
-    ),
+    ("readyz", &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner]),
 ];
 
 /// A probe, or one check of it.
@@ -131,37 +119,21 @@ impl Probe {
             None => checks,
             Some(check) => std::slice::from_ref(checks.iter().find(|known| known.name() == check)?),
         };
-        Some(Self {
-            name,
-            checks,
-            single: check.is_some(),
-        })
+        Some(Self { name, checks, single: check.is_some() })
     }
 }
 
 /// Answers a probe.
 pub(super) async fn probe(member: &dyn Member, probe: &Probe, query: &Query, counters: &Counters) -> Reply {
-    let excluded: Vec<&str> = if probe.single {
-        Vec::new()
-    } else {
-        query.all("exclude").collect()
-    };
+    let excluded: Vec<&str> = if probe.single { Vec::new() } else { query.all("exclude").collect() };
     for name in &excluded {
         if !probe.checks.iter().any(|check| check.name() == *name) {
-            tracing::warn!(
-                path = probe.name,
-                "hc-exclude" = name,
-                "some health checks cannot be excluded"
-            );
+            tracing::warn!(path = probe.name, "hc-exclude" = name, "some health checks cannot be excluded");
         }
     }
     let mut lines = String::new();
     let mut well = true;
-    for check in probe
-        .checks
-        .iter()
-        .filter(|check| !excluded.contains(&check.name()))
-    {
+    for check in probe.checks.iter().filter(|check| !excluded.contains(&check.name())) {
         let name = check.name();
         let outcome = check.run(member).await;
         counters.check(probe.name, *check, outcome.is_ok());

@@ -76,12 +76,7 @@ pub struct Running {
 
 impl Member for Running {
     fn alarms(&self) -> Vec<AlarmKind> {
-        self.node
-            .reader()
-            .alarms()
-            .into_iter()
-            .map(|(_, kind)| kind)
-            .collect()
+        self.node.reader().alarms().into_iter().map(|(_, kind)| kind).collect()
     }
 
     fn has_leader(&self) -> bool {
@@ -130,33 +125,25 @@ impl Member for Running {
 fn disk_progress(node: &Node) -> Result<(), String> {
     let Some(stall) = node.health(node.id()).and_then(|health| health.stall) else {
         return match node.stalled_quorum_member() {
-            Some(peer) => Err(format!(
-                "disk stalled: the quorum needs member {peer:x}, whose WAL makes no progress"
-            )),
+            Some(peer) => {
+                Err(format!("disk stalled: the quorum needs member {peer:x}, whose WAL makes no progress"))
+            }
             None => Ok(()),
         };
     };
-    let part = if stall.part == DiskPart::Wal {
-        "WAL"
-    } else {
-        "database"
-    };
+    let part = if stall.part == DiskPart::Wal { "WAL" } else { "database" };
     let seconds = stall.duration.as_secs();
-    Err(format!(
-        "disk stalled: the {part} has made no progress for {seconds} s"
-    ))
+    Err(format!("disk stalled: the {part} has made no progress for {seconds} s"))
 }
 
 /// Fails while the member reports that it has stepped down because large messages between it and a quorum are
 /// lost. The large writes that it forwards are likely to vanish too, although a read succeeds.
 fn entry_delivery(node: &Node) -> Result<(), String> {
-    match node
-        .health(node.id())
-        .is_some_and(|health| health.cannot_send_entries)
-    {
-        true => Err(
-            "cannot send entries: heartbeats passed between it and a quorum, and writes did not".to_owned(),
-        ),
+    match node.health(node.id()).is_some_and(|health| health.cannot_send_entries) {
+        true => {
+            Err("cannot send entries: heartbeats passed between it and a quorum, and writes did not"
+                .to_owned())
+        }
         false => Ok(()),
     }
 }

@@ -135,9 +135,7 @@ impl Endpoints {
     /// Adds the state of `node` and the member's redacted `arguments` to `/debug/vars`. A second call changes
     /// nothing.
     pub(crate) fn export_variables(&self, node: Node, arguments: Vec<String>) {
-        self.shared
-            .variables
-            .get_or_init(|| Variables { node, arguments });
+        self.shared.variables.get_or_init(|| Variables { node, arguments });
     }
 
     /// Returns the certificate expiries that `/metrics` exports. They are empty until their monitor runs.
@@ -180,22 +178,14 @@ impl Endpoints {
             Route::Version => self.version(),
             Route::Variables => {
                 let kind = HeaderValue::from_static("application/json; charset=utf-8");
-                reply(
-                    StatusCode::OK,
-                    kind,
-                    variables::document(self.shared.variables.get()),
-                )
+                reply(StatusCode::OK, kind, variables::document(self.shared.variables.get()))
             }
         }
     }
 
     fn version(&self) -> Reply {
         let cluster = self.member().cluster_version();
-        let storage = if cluster.is_some() {
-            self.member().storage_version()
-        } else {
-            "unknown"
-        };
+        let storage = if cluster.is_some() { self.member().storage_version() } else { "unknown" };
         let cluster = cluster.as_deref().unwrap_or("not_decided");
         let body =
             format!(r#"{{"etcdserver":"{SERVER_VERSION}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
@@ -248,10 +238,7 @@ pub(crate) fn reply(status: StatusCode, content_type: HeaderValue, body: impl In
 /// Plain text that browsers must not take for anything else, as Go's `http.Error` sends it.
 pub(crate) fn plain_text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
     let mut reply = reply(status, TEXT_PLAIN, body);
-    reply.headers_mut().insert(
-        header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
-    );
+    reply.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     reply
 }
 
@@ -261,8 +248,6 @@ pub fn not_found() -> Reply {
 
 fn method_not_allowed() -> Reply {
     let mut reply = plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-    reply
-        .headers_mut()
-        .insert(header::ALLOW, HeaderValue::from_static("GET"));
+    reply.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
     reply
 }

@@ -22,9 +22,7 @@ pub(crate) fn redirect(uri: &Uri) -> Option<Reply> {
     }
     let mut reply = Reply::default();
     *reply.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    reply
-        .headers_mut()
-        .insert(header::LOCATION, HeaderValue::try_from(location).ok()?);
+    reply.headers_mut().insert(header::LOCATION, HeaderValue::try_from(location).ok()?);
     Some(reply)
 }
 
@@ -60,9 +58,7 @@ mod tests {
             ("*", None),
         ] {
             let reply = redirect(&Uri::from_static(target));
-            let found = reply
-                .as_ref()
-                .map(|reply| reply.headers()[header::LOCATION].to_str().unwrap());
+            let found = reply.as_ref().map(|reply| reply.headers()[header::LOCATION].to_str().unwrap());
             assert_eq!(found, location, "{target}");
         }
     }

@@ -15,12 +15,8 @@ impl Query {
             let (key, value) = part.split_once('=').unwrap_or((part, ""));
             Some((unescape(key)?, unescape(value)?))
         };
-        let parts = query
-            .split('&')
-            .filter(|part| !part.is_empty() && !part.contains(';'));
-        Self {
-            pairs: parts.filter_map(pair).collect(),
-        }
+        let parts = query.split('&').filter(|part| !part.is_empty() && !part.contains(';'));
+        Self { pairs: parts.filter_map(pair).collect() }
     }
 
     /// As [`Query::parse`], but returns `None` if a pair would be left out.
@@ -41,10 +37,7 @@ impl Query {
 
     /// All values of the key.
     pub fn all<'q>(&'q self, key: &str) -> impl Iterator<Item = &'q str> {
-        self.pairs
-            .iter()
-            .filter(move |(name, _)| name == key)
-            .map(|(_, value)| value.as_str())
+        self.pairs.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 }
 

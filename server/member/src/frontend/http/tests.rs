@@ -44,10 +44,7 @@ impl Member for Scripted {
 }
 
 fn well() -> Scripted {
-    Scripted {
-        leader: true,
-        ..Scripted::default()
-    }
+    Scripted { leader: true, ..Scripted::default() }
 }
 
 struct Answer {
@@ -63,11 +60,7 @@ async fn ask(member: Scripted, surface: Surface, method: &str, uri: &str) -> Ans
 }
 
 async fn ask_of(endpoints: &Endpoints, surface: Surface, method: &str, uri: &str) -> Answer {
-    let request = Request::builder()
-        .method(method)
-        .uri(uri)
-        .body(())
-        .expect("valid");
+    let request = Request::builder().method(method).uri(uri).body(()).expect("valid");
     let (parts, body) = endpoints.answer(surface, &request).await.into_parts();
     let bytes = body.collect().await.expect("whole").to_bytes();
     Answer {
@@ -88,43 +81,19 @@ async fn health_is_exact_to_the_byte() {
     let unhealthy = |reason: &str| format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
     assert_eq!(get(well(), "/health").await, (200, HEALTHY.to_owned()));
 
-    let full = Scripted {
-        alarms: vec![AlarmKind::NoSpace],
-        ..well()
-    };
-    assert_eq!(
-        get(full.clone(), "/health").await,
-        (503, unhealthy("ALARM NOSPACE"))
-    );
-    assert_eq!(
-        get(full.clone(), "/health?exclude=NOSPACE").await,
-        (200, HEALTHY.to_owned())
-    );
+    let full = Scripted { alarms: vec![AlarmKind::NoSpace], ..well() };
+    assert_eq!(get(full.clone(), "/health").await, (503, unhealthy("ALARM NOSPACE")));
+    assert_eq!(get(full.clone(), "/health?exclude=NOSPACE").await, (200, HEALTHY.to_owned()));
     assert_eq!(get(full, "/health?exclude=CORRUPT&exclude=X").await.0, 503);
 
-    let leaderless = Scripted {
-        linearizable: Some("etcdserver: request timed out"),
-        ..Scripted::default()
-    };
-    assert_eq!(
-        get(leaderless.clone(), "/health").await,
-        (503, unhealthy("RAFT NO LEADER"))
-    );
+    let leaderless = Scripted { linearizable: Some("etcdserver: request timed out"), ..Scripted::default() };
+    assert_eq!(get(leaderless.clone(), "/health").await, (503, unhealthy("RAFT NO LEADER")));
     assert_eq!(get(leaderless.clone(), "/health?serializable=false").await.0, 503);
-    assert_eq!(
-        get(leaderless, "/health?serializable=true").await,
-        (200, HEALTHY.to_owned())
-    );
+    assert_eq!(get(leaderless, "/health?serializable=true").await, (200, HEALTHY.to_owned()));
 
-    let stuck = Scripted {
-        linearizable: Some("etcdserver: request \"timed\" out"),
-        ..well()
-    };
+    let stuck = Scripted { linearizable: Some("etcdserver: request \"timed\" out"), ..well() };
     let answer = ask(stuck, Surface::Client, "GET", "/health").await;
-    assert_eq!(
-        answer.body,
-        unhealthy("RANGE ERROR:etcdserver: request \\\"timed\\\" out")
-    );
+    assert_eq!(answer.body, unhealthy("RANGE ERROR:etcdserver: request \\\"timed\\\" out"));
     assert_eq!(answer.headers["content-type"], "text/plain; charset=utf-8");
 }
 
@@ -140,10 +109,7 @@ async fn probes_are_exact_to_the_byte() {
         ),
         ("/readyz/data_corruption?verbose", "[+]data_corruption ok\nok\n"),
         // One check cannot be excluded from itself.
-        (
-            "/readyz/non_learner?verbose&exclude=non_learner",
-            "[+]non_learner ok\nok\n",
-        ),
+        ("/readyz/non_learner?verbose&exclude=non_learner", "[+]non_learner ok\nok\n"),
     ] {
         assert_eq!(get(well(), uri).await, (200, body.to_owned()), "{uri}");
     }
@@ -164,10 +130,7 @@ async fn probes_are_exact_to_the_byte() {
 
 #[tokio::test]
 async fn probes_name_their_type_and_forbid_sniffing() {
-    let sick = Scripted {
-        serializable: Some("x"),
-        ..well()
-    };
+    let sick = Scripted { serializable: Some("x"), ..well() };
     for member in [well(), sick] {
         let answer = ask(member, Surface::Client, "GET", "/livez").await;
         assert_eq!(answer.headers["content-type"], "text/plain; charset=utf-8");
@@ -180,47 +143,23 @@ async fn other_methods_are_refused_and_other_paths_unknown() {
     for uri in ["/health", "/livez", "/readyz/non_learner", "/version"] {
         for method in ["POST", "HEAD", "PUT"] {
             let answer = ask(well(), Surface::Client, method, uri).await;
-            assert_eq!(
-                (answer.status, &*answer.body),
-                (405, "Method Not Allowed\n"),
-                "{method} {uri}"
-            );
+            assert_eq!((answer.status, &*answer.body), (405, "Method Not Allowed\n"), "{method} {uri}");
             assert_eq!(answer.headers["allow"], "GET");
         }
     }
-    for uri in [
-        "/",
-        "/livez/",
-        "/livez/non_learner",
-        "/readyz/bogus",
-        "/healthz",
-        "/v3/kv/range",
-    ] {
-        assert_eq!(
-            ask(well(), Surface::Client, "GET", uri).await.status,
-            404,
-            "{uri}"
-        );
+    for uri in ["/", "/livez/", "/livez/non_learner", "/readyz/bogus", "/healthz", "/v3/kv/range"] {
+        assert_eq!(ask(well(), Surface::Client, "GET", uri).await.status, 404, "{uri}");
     }
 }
 
 #[tokio::test]
 async fn the_version_is_known_once_the_cluster_has_agreed() {
     let undecided = ask(well(), Surface::Client, "GET", "/version").await;
-    assert_eq!(
-        undecided.body,
-        r#"{"etcdserver":"3.7.1","etcdcluster":"not_decided","storage":"unknown"}"#
-    );
+    assert_eq!(undecided.body, r#"{"etcdserver":"3.7.1","etcdcluster":"not_decided","storage":"unknown"}"#);
     assert_eq!(undecided.headers["content-type"], "application/json");
-    let agreed = Scripted {
-        cluster_version: Some("3.7.0"),
-        ..well()
-    };
+    let agreed = Scripted { cluster_version: Some("3.7.0"), ..well() };
     let answer = ask(agreed.clone(), Surface::Client, "GET", "/version").await;
-    assert_eq!(
-        answer.body,
-        r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#
-    );
+    assert_eq!(answer.body, r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
     assert_eq!(ask(agreed, Surface::Metrics, "GET", "/version").await.status, 404);
 }
 
@@ -228,25 +167,11 @@ async fn the_version_is_known_once_the_cluster_has_agreed() {
 async fn a_member_that_starts_is_neither_live_nor_ready_but_answers() {
     let endpoints = Endpoints::new();
     for uri in ["/livez", "/readyz", "/health"] {
-        assert_eq!(
-            ask_of(&endpoints, Surface::Metrics, "GET", uri).await.status,
-            503,
-            "{uri}"
-        );
+        assert_eq!(ask_of(&endpoints, Surface::Metrics, "GET", uri).await.status, 503, "{uri}");
     }
-    assert_eq!(
-        ask_of(&endpoints, Surface::Metrics, "GET", "/metrics")
-            .await
-            .status,
-        200
-    );
+    assert_eq!(ask_of(&endpoints, Surface::Metrics, "GET", "/metrics").await.status, 200);
     endpoints.serve(well());
-    assert_eq!(
-        ask_of(&endpoints, Surface::Metrics, "GET", "/readyz")
-            .await
-            .status,
-        200
-    );
+    assert_eq!(ask_of(&endpoints, Surface::Metrics, "GET", "/readyz").await.status, 200);
 }
 
 #[tokio::test]
@@ -271,26 +196,13 @@ async fn metrics_are_families_with_types_and_count_the_checks() {
 #[tokio::test]
 async fn metrics_are_compressed_for_a_scraper_that_asks() {
     use std::io::Read;
-    for (accepted, is_compressed) in [
-        ("gzip", true),
-        ("zstd, GZIP;q=0.5", true),
-        ("gzip; q=0", false),
-        ("identity", false),
-    ] {
-        let request = Request::get("/metrics")
-            .header(header::ACCEPT_ENCODING, accepted)
-            .body(())
-            .unwrap();
+    for (accepted, is_compressed) in
+        [("gzip", true), ("zstd, GZIP;q=0.5", true), ("gzip; q=0", false), ("identity", false)]
+    {
+        let request = Request::get("/metrics").header(header::ACCEPT_ENCODING, accepted).body(()).unwrap();
         let reply = Endpoints::new().answer(Surface::Metrics, &request).await;
-        assert_eq!(
-            reply.headers().contains_key(header::CONTENT_ENCODING),
-            is_compressed,
-            "{accepted}"
-        );
-        let (body, mut text) = (
-            reply.into_body().collect().await.unwrap().to_bytes(),
-            String::new(),
-        );
+        assert_eq!(reply.headers().contains_key(header::CONTENT_ENCODING), is_compressed, "{accepted}");
+        let (body, mut text) = (reply.into_body().collect().await.unwrap().to_bytes(), String::new());
         match is_compressed {
             true => flate2::read::GzDecoder::new(&body[..]).read_to_string(&mut text),
             false => (&body[..]).read_to_string(&mut text),

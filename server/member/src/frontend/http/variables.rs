@@ -20,11 +20,7 @@ pub(super) fn document(running: Option<&Variables>) -> String {
     });
     // The route takes no credentials, and the flags name the files of keys and the archive's bucket.
     if let Some(running) = running.filter(|running| !running.node.reader().is_auth_enabled()) {
-        let program = std::env::args_os()
-            .next()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
+        let program = std::env::args_os().next().unwrap_or_default().to_string_lossy().into_owned();
         document["cmdline"] = [&[program][..], &running.arguments].concat().into();
     }
     format!("{document:#}\n")

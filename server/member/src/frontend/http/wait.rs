@@ -108,10 +108,7 @@ impl Wait {
     /// Returns the finding and the remedy. Those that the member has withheld are taken from the reason's
     /// name.
     pub fn explain(&self) -> (&str, &str) {
-        let known = Reason::ALL
-            .iter()
-            .map(|reason| reason.texts())
-            .find(|[name, ..]| *name == self.reason);
+        let known = Reason::ALL.iter().map(|reason| reason.texts()).find(|[name, ..]| *name == self.reason);
         match known {
             _ if !self.error.is_empty() => (&self.error, &self.remedy),
             Some([_, meaning, remedy]) => (meaning, remedy),
@@ -122,12 +119,7 @@ impl Wait {
     /// Returns this wait with the texts of [`Wait::explain`] and the [`LINK`], for the status page.
     pub fn explained(self) -> Self {
         let (error, remedy) = self.explain();
-        Self {
-            error: error.to_owned(),
-            remedy: remedy.to_owned(),
-            link: LINK.to_owned(),
-            ..self
-        }
+        Self { error: error.to_owned(), remedy: remedy.to_owned(), link: LINK.to_owned(), ..self }
     }
 
     /// Whether the wait can be the result of failing links to the member's peers.
@@ -152,11 +144,7 @@ impl Wait {
     /// Returns the response to a probe.
     pub(crate) fn reply(&self) -> Reply {
         let body = serde_json::to_string(self).expect("texts are JSON") + "\n";
-        reply(
-            StatusCode::SERVICE_UNAVAILABLE,
-            HeaderValue::from_static("application/json"),
-            body,
-        )
+        reply(StatusCode::SERVICE_UNAVAILABLE, HeaderValue::from_static("application/json"), body)
     }
 }
 

@@ -34,11 +34,7 @@ pub(super) fn write(text: &mut Text, metrics: &ArchiveMetrics) {
     );
     text.family(name, "gauge", help);
     for (task, label) in Task::UPKEEP {
-        text.sample(
-            name,
-            &[("task", label)],
-            u8::from(metrics.lasting_error(task).is_some()),
-        );
+        text.sample(name, &[("task", label)], u8::from(metrics.lasting_error(task).is_some()));
     }
     text.counter(
         "kelson_archive_gaps_total",

@@ -11,9 +11,7 @@ pub(super) fn write(text: &mut Text, metrics: &CompactionMetrics) {
         "Rows that compactions have deleted.",
         metrics.rows.get(),
     );
-    let finished = metrics
-        .last_finished()
-        .map(|at| wall_time().saturating_sub(at.elapsed()));
+    let finished = metrics.last_finished().map(|at| wall_time().saturating_sub(at.elapsed()));
     text.gauge(
         "etcd_debugging_mvcc_db_compaction_last",
         "Unix time at which the last compaction finished; 0 if none has since the process started.",

@@ -11,12 +11,9 @@ pub(crate) fn write(text: &mut Text, budget: &Budget) {
             text.sample(name, &[("listener", pool.name())], value(pool));
         }
     };
-    family(
-        "kelson_listener_connections",
-        "gauge",
-        "Accepted connections that are open.",
-        |pool| pool.in_use() as u64,
-    );
+    family("kelson_listener_connections", "gauge", "Accepted connections that are open.", |pool| {
+        pool.in_use() as u64
+    });
     family(
         "kelson_listener_connections_limit",
         "gauge",

@@ -12,11 +12,7 @@ pub(super) fn write(text: &mut Text, usage: &Usage) {
         "Cost of the writes that may be between proposal and apply.",
         usage.write_window_bytes,
     );
-    text.gauge(
-        "kelson_fairness_waiting_writes",
-        "Writes that wait to be proposed.",
-        usage.waiting_writes,
-    );
+    text.gauge("kelson_fairness_waiting_writes", "Writes that wait to be proposed.", usage.waiting_writes);
     text.gauge(
         "kelson_fairness_backlog_bytes",
         "Memory of the requests that are incomplete or wait in a queue.",
@@ -32,11 +28,7 @@ pub(super) fn write(text: &mut Text, usage: &Usage) {
         "Time that requests have waited in fair queues.",
         total.waited.as_secs_f64(),
     );
-    text.counter(
-        "kelson_fairness_refusals_total",
-        "Requests refused because of overload.",
-        total.refusals,
-    );
+    text.counter("kelson_fairness_refusals_total", "Requests refused because of overload.", total.refusals);
     text.counter(
         "kelson_fairness_closed_connections_total",
         "Connections closed because they read no responses while others waited for memory.",
@@ -45,10 +37,7 @@ pub(super) fn write(text: &mut Text, usage: &Usage) {
     let mut family = |name, kind, help, value: fn(&ClientLoad) -> f64| {
         text.family(name, kind, help);
         for client in &usage.heaviest {
-            let address = client
-                .address
-                .map(|address| address.to_string())
-                .unwrap_or_default();
+            let address = client.address.map(|address| address.to_string()).unwrap_or_default();
             let labels = [("client", &*client.number.to_string()), ("address", &*address)];
             text.sample(name, &labels, value(client));
         }

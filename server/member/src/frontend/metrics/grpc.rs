@@ -17,11 +17,7 @@ pub(super) fn write(text: &mut Text, meters: &GrpcMeters, extensive: bool) {
         "Bytes of gRPC messages to clients.",
         meters.sent_bytes.get(),
     );
-    text.family(
-        "etcd_server_client_requests_total",
-        "counter",
-        "Calls by API version of the client.",
-    );
+    text.family("etcd_server_client_requests_total", "counter", "Calls by API version of the client.");
     for (kind, version, count) in meters.clients() {
         let labels = [("type", kind), ("client_api_version", version.as_str())];
         text.sample("etcd_server_client_requests_total", &labels, count);
@@ -32,14 +28,8 @@ pub(super) fn write(text: &mut Text, meters: &GrpcMeters, extensive: bool) {
             "Calls that began.",
             (|method| method.started.get()) as fn(&MethodMeters) -> u64,
         ),
-        (
-            "grpc_server_msg_received_total",
-            "Messages from clients.",
-            |method| method.received.get(),
-        ),
-        ("grpc_server_msg_sent_total", "Messages to clients.", |method| {
-            method.sent.get()
-        }),
+        ("grpc_server_msg_received_total", "Messages from clients.", |method| method.received.get()),
+        ("grpc_server_msg_sent_total", "Messages to clients.", |method| method.sent.get()),
     ] {
         text.family(name, "counter", help);
         for (labels, method) in labelled(meters) {

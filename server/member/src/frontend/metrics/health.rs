@@ -49,11 +49,7 @@ fn voters(text: &mut Text, node: &Node) {
 
 fn elections(text: &mut Text, elections: &[Election]) {
     let failovers = elections.iter().filter(|election| {
-        is_recent_failover(
-            election.reason.name(),
-            election.former_leader != 0,
-            election.at.elapsed(),
-        )
+        is_recent_failover(election.reason.name(), election.former_leader != 0, election.at.elapsed())
     });
     text.gauge(
         "kelson_server_recent_unplanned_elections",
@@ -61,11 +57,7 @@ fn elections(text: &mut Text, elections: &[Election]) {
         failovers.count(),
     );
     let name = "kelson_server_last_election";
-    text.family(
-        name,
-        "gauge",
-        "1 for the reason of the newest election that this member has seen.",
-    );
+    text.family(name, "gauge", "1 for the reason of the newest election that this member has seen.");
     if let Some(election) = elections.last() {
         text.sample(name, &[("reason", election.reason.name())], 1);
     }
@@ -73,18 +65,10 @@ fn elections(text: &mut Text, elections: &[Election]) {
 
 fn disk(text: &mut Text, health: &MemberHealth) {
     let name = "kelson_disk_stall_seconds";
-    text.family(
-        name,
-        "gauge",
-        "Time for which a stalled WAL or database has made no progress; otherwise 0.",
-    );
+    text.family(name, "gauge", "Time for which a stalled WAL or database has made no progress; otherwise 0.");
     for (label, part) in [("wal", DiskPart::Wal), ("database", DiskPart::Database)] {
         let stall = health.stall.as_ref().filter(|stall| stall.part == part);
-        text.sample(
-            name,
-            &[("part", label)],
-            stall.map_or(0.0, |stall| stall.duration.as_secs_f64()),
-        );
+        text.sample(name, &[("part", label)], stall.map_or(0.0, |stall| stall.duration.as_secs_f64()));
     }
     let space = health.space;
     for (name, help, bytes) in [
@@ -127,11 +111,7 @@ fn space(text: &mut Text, node: &Node) {
 
 fn links(text: &mut Text, node: &Node, health: &MemberHealth) {
     let name = "kelson_network_one_way_link";
-    text.family(
-        name,
-        "gauge",
-        "1 while member From can dial member To, but not the reverse.",
-    );
+    text.family(name, "gauge", "1 while member From can dial member To, but not the reverse.");
     for (peer, _) in node.peer_metrics() {
         for (from, to) in [(node.id(), peer), (peer, node.id())] {
             let is_one_way = (health.one_way_links.iter()).any(|link| (link.from, link.to) == (from, to));
@@ -144,21 +124,13 @@ fn links(text: &mut Text, node: &Node, health: &MemberHealth) {
 /// Writes the expiry of each certificate file in use, and the earliest among the clients' certificates.
 pub(crate) fn certificates(text: &mut Text, certificates: &Certificates) {
     let name = "kelson_tls_certificate_expiry_timestamp_seconds";
-    text.family(
-        name,
-        "gauge",
-        "Unix time at which the first certificate of a flag's file expires.",
-    );
+    text.family(name, "gauge", "Unix time at which the first certificate of a flag's file expires.");
     for expiry in certificates.expiries() {
         text.sample(name, &[("flag", expiry.flag)], expiry.not_after);
     }
     // It names no client, because the metrics need no login.
     let name = "kelson_tls_client_certificate_expiry_timestamp_seconds";
-    text.family(
-        name,
-        "gauge",
-        "Unix time at which the first certificate of the last day's clients expires.",
-    );
+    text.family(name, "gauge", "Unix time at which the first certificate of the last day's clients expires.");
     if let Some(expiry) = certificates.clients.first_expiry() {
         text.sample(name, &[], expiry);
     }

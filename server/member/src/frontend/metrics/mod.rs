@@ -103,23 +103,14 @@ impl Services {
         );
         backup::write(text, &self.backups);
         archive::write(text, &self.archive);
-        quotas::write(
-            text,
-            &self.near_quota,
-            self.prefix_quotas.as_deref(),
-            &self.reader,
-        );
+        quotas::write(text, &self.near_quota, self.prefix_quotas.as_deref(), &self.reader);
     }
 }
 
 /// Writes Kelson's own version. `etcd_server_version` is that of the API.
 pub(crate) fn build(text: &mut Text) {
     let name = "kelson_build_info";
-    text.family(
-        name,
-        "gauge",
-        "Kelson's version, and the commit that it was built from.",
-    );
+    text.family(name, "gauge", "Kelson's version, and the commit that it was built from.");
     text.sample(name, &[("version", KELSON_VERSION), ("commit", KELSON_COMMIT)], 1);
 }
 
@@ -141,11 +132,7 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
         "Bytes of the keys and values that were put since the process started.",
         reader.put_bytes(),
     );
-    text.gauge(
-        "etcd_debugging_mvcc_current_revision",
-        "Current revision of the store.",
-        reader.revision(),
-    );
+    text.gauge("etcd_debugging_mvcc_current_revision", "Current revision of the store.", reader.revision());
     text.gauge("etcd_debugging_mvcc_keys_total", "Living keys.", keys(reader));
     text.gauge(
         "etcd_debugging_mvcc_compact_revision",
@@ -159,28 +146,17 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
     );
     let id = format!("{:x}", status.id);
     text.info("etcd_server_id", "This member's id.", "server_id", &id);
-    text.info(
-        "etcd_server_version",
-        "Version of the API served.",
-        "server_version",
-        SERVER_VERSION,
-    );
+    text.info("etcd_server_version", "Version of the API served.", "server_version", SERVER_VERSION);
     if let Some(version) = downgrade::cluster_version(reader) {
         text.info(
             "etcd_cluster_version",
             "Version all members speak.",
             "cluster_version",
             // etcd leaves out the patch number, which is always 0.
-            version
-                .rsplit_once('.')
-                .map_or(&version, |(major_minor, _)| major_minor),
+            version.rsplit_once('.').map_or(&version, |(major_minor, _)| major_minor),
         );
     }
-    text.family(
-        "kelson_tls_rejected_connections_total",
-        "counter",
-        "TLS handshakes that failed.",
-    );
+    text.family("kelson_tls_rejected_connections_total", "counter", "TLS handshakes that failed.");
     for endpoint in [Endpoint::Client, Endpoint::Peer] {
         text.sample(
             "kelson_tls_rejected_connections_total",
@@ -188,11 +164,7 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
             facts.rejections.count(endpoint),
         );
     }
-    text.family(
-        "etcd_server_feature_enabled",
-        "gauge",
-        "Whether a feature gate is on.",
-    );
+    text.family("etcd_server_feature_enabled", "gauge", "Whether a feature gate is on.");
     for (gate, value) in facts.feature_gates.iter() {
         let stage = match gate.stage {
             Stage::Alpha => "ALPHA",
@@ -219,11 +191,7 @@ fn operations(text: &mut Text, reader: &StoreReader) {
     for (name, help, count) in [
         ("etcd_mvcc_put_total", "Keys written.", counts.puts),
         ("etcd_mvcc_delete_total", "Deletions of ranges.", counts.deletes),
-        (
-            "etcd_mvcc_txn_total",
-            "Transactions of more than one operation.",
-            counts.txns,
-        ),
+        ("etcd_mvcc_txn_total", "Transactions of more than one operation.", counts.txns),
         ("etcd_mvcc_range_total", "Ranges read.", counts.ranges),
     ] {
         text.counter(name, help, count);
@@ -231,11 +199,7 @@ fn operations(text: &mut Text, reader: &StoreReader) {
 }
 
 fn leases(text: &mut Text, leases: &LeaseKeeper) {
-    text.histogram(
-        "etcd_debugging_lease_ttl_total",
-        "TTLs of granted leases, in seconds.",
-        leases.ttls(),
-    );
+    text.histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", leases.ttls());
     let counts = leases.counts();
     for (name, help, count) in [
         (
@@ -243,16 +207,8 @@ fn leases(text: &mut Text, leases: &LeaseKeeper) {
             "Leases that this member ended as their time was over.",
             counts.expired,
         ),
-        (
-            "etcd_debugging_lease_granted_total",
-            "Leases granted.",
-            counts.granted,
-        ),
-        (
-            "etcd_debugging_lease_revoked_total",
-            "Leases ended.",
-            counts.revoked,
-        ),
+        ("etcd_debugging_lease_granted_total", "Leases granted.", counts.granted),
+        ("etcd_debugging_lease_revoked_total", "Leases ended.", counts.revoked),
         (
             "etcd_debugging_lease_renewed_total",
             "Leases renewed by this member as the leader.",
@@ -275,11 +231,7 @@ fn alarms(text: &mut Text, reader: &StoreReader) {
         let member = format!("{member:x}");
         text.sample(name, &[("server_id", member.as_str()), ("alarm_type", kind)], 1);
     }
-    text.gauge(
-        "etcd_debugging_auth_revision",
-        "Revision of users and roles.",
-        reader.auth().revision(),
-    );
+    text.gauge("etcd_debugging_auth_revision", "Revision of users and roles.", reader.auth().revision());
     text.gauge(
         "kelson_auth_enabled",
         "Whether requests need credentials.",
@@ -295,43 +247,19 @@ fn watching(text: &mut Text, hub: &WatchHub) {
         hub.pending_events(),
     );
     for (name, help, value) in [
-        (
-            "etcd_debugging_mvcc_watch_stream_total",
-            "Open watch streams.",
-            counts.streams,
-        ),
+        ("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", counts.streams),
         ("etcd_debugging_mvcc_watcher_total", "Watchers.", counts.watchers),
-        (
-            "etcd_debugging_mvcc_slow_watcher_total",
-            "Watchers that read history.",
-            counts.slow_watchers,
-        ),
+        ("etcd_debugging_mvcc_slow_watcher_total", "Watchers that read history.", counts.slow_watchers),
     ] {
         text.gauge(name, help, value);
     }
-    text.counter(
-        "etcd_debugging_mvcc_events_total",
-        "Events sent to watchers.",
-        counts.events,
-    );
+    text.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", counts.events);
 }
 
 fn raft(text: &mut Text, status: &NodeStatus) {
-    text.gauge(
-        "etcd_server_has_leader",
-        "Whether a leader is known.",
-        u8::from(status.leader != 0),
-    );
-    text.gauge(
-        "etcd_server_is_leader",
-        "Whether this member is the leader.",
-        u8::from(status.is_leader()),
-    );
-    text.gauge(
-        "etcd_server_is_learner",
-        "Whether this member does not vote.",
-        u8::from(status.is_learner),
-    );
+    text.gauge("etcd_server_has_leader", "Whether a leader is known.", u8::from(status.leader != 0));
+    text.gauge("etcd_server_is_leader", "Whether this member is the leader.", u8::from(status.is_leader()));
+    text.gauge("etcd_server_is_learner", "Whether this member does not vote.", u8::from(status.is_learner));
     text.counter(
         "etcd_server_leader_changes_seen_total",
         "Leaders seen since the process started.",
@@ -343,9 +271,5 @@ fn raft(text: &mut Text, status: &NodeStatus) {
         "Index of the last committed entry.",
         status.committed,
     );
-    text.gauge(
-        "etcd_server_proposals_applied_total",
-        "Index of the last applied entry.",
-        status.applied,
-    );
+    text.gauge("etcd_server_proposals_applied_total", "Index of the last applied entry.", status.applied);
 }

@@ -166,11 +166,7 @@ pub(super) fn write(text: &mut Text, node: &Node) {
 /// As in etcd, a series is there from its first command on.
 fn apply(text: &mut Text, meters: &Metrics) {
     let name = "etcd_server_apply_duration_seconds";
-    text.family(
-        name,
-        "histogram",
-        "Commands being applied, each with an equal share of its entry's time.",
-    );
+    text.family(name, "histogram", "Commands being applied, each with an equal share of its entry's time.");
     for (operation, succeeded, histogram) in meters.apply.labelled() {
         if histogram.cumulative().1 > 0 {
             let succeeded = if succeeded { "true" } else { "false" };
@@ -197,11 +193,7 @@ fn membership(text: &mut Text, node: &Node) {
         node.metrics().promotions.get(),
     );
     let name = "etcd_server_learner_promote_failures";
-    text.family(
-        name,
-        "counter",
-        "Promotions that this member refused as the leader.",
-    );
+    text.family(name, "counter", "Promotions that this member refused as the leader.");
     for (reason, count) in node.metrics().promotion_failures() {
         text.sample(name, &[("Reason", reason)], count);
     }
@@ -224,21 +216,14 @@ fn snapshots(text: &mut Text, meters: &Metrics) {
         "etcd_debugging_snap_save_total_duration_seconds",
         "etcd_debugging_snap_save_marshalling_duration_seconds",
     ] {
-        text.histogram(
-            name,
-            "Nothing: there is no file of a snapshot beside the database.",
-            &never,
-        );
+        text.histogram(name, "Nothing: there is no file of a snapshot beside the database.", &never);
     }
 }
 
 fn peers(text: &mut Text, node: &Node) {
     let own = format!("{:x}", node.id());
-    let peers: Vec<_> = node
-        .peer_metrics()
-        .into_iter()
-        .map(|(id, meters)| (format!("{id:x}"), meters))
-        .collect();
+    let peers: Vec<_> =
+        node.peer_metrics().into_iter().map(|(id, meters)| (format!("{id:x}"), meters)).collect();
     for (name, label, help, measure) in PER_PEER {
         let kind = match measure {
             Measure::Counter(_) | Measure::Times(_) => "counter",
@@ -260,26 +245,15 @@ fn peers(text: &mut Text, node: &Node) {
     text.counter(
         "etcd_server_heartbeat_send_failures_total",
         "Heartbeats that could not be sent.",
-        peers
-            .iter()
-            .map(|(_, meters)| meters.heartbeat_failures.get())
-            .sum::<u64>(),
+        peers.iter().map(|(_, meters)| meters.heartbeat_failures.get()).sum::<u64>(),
     );
 }
 
 fn reachable(text: &mut Text, node: &Node, own: &str) {
     let families = [
         ("etcd_network_known_peers", "gauge", "Members this one knows."),
-        (
-            "etcd_network_active_peers",
-            "gauge",
-            "Members this one is connected to.",
-        ),
-        (
-            "etcd_network_disconnected_peers_total",
-            "counter",
-            "Times that a member became unreachable.",
-        ),
+        ("etcd_network_active_peers", "gauge", "Members this one is connected to."),
+        ("etcd_network_disconnected_peers_total", "counter", "Times that a member became unreachable."),
     ];
     let peers = node.peer_metrics();
     for (column, (name, kind, help)) in families.into_iter().enumerate() {

@@ -8,33 +8,14 @@ use crate::base::platform::platform;
 /// Writes them.
 pub(crate) fn write(text: &mut Text) {
     if let Some(usage) = platform().process_usage(None) {
-        text.gauge(
-            "process_resident_memory_bytes",
-            "Resident memory.",
-            usage.resident_bytes,
-        );
-        text.gauge(
-            "process_virtual_memory_bytes",
-            "Virtual memory.",
-            usage.virtual_bytes,
-        );
-        text.counter(
-            "process_cpu_seconds_total",
-            "User and system CPU time.",
-            usage.cpu_seconds,
-        );
+        text.gauge("process_resident_memory_bytes", "Resident memory.", usage.resident_bytes);
+        text.gauge("process_virtual_memory_bytes", "Virtual memory.", usage.virtual_bytes);
+        text.counter("process_cpu_seconds_total", "User and system CPU time.", usage.cpu_seconds);
         if let Some(seconds) = usage.start_time_seconds {
-            text.gauge(
-                "process_start_time_seconds",
-                "Start of the process since the Unix epoch.",
-                seconds,
-            );
+            text.gauge("process_start_time_seconds", "Start of the process since the Unix epoch.", seconds);
         }
     }
-    if let Some(open) = std::fs::read_dir(platform().descriptor_directory())
-        .ok()
-        .map(Iterator::count)
-    {
+    if let Some(open) = std::fs::read_dir(platform().descriptor_directory()).ok().map(Iterator::count) {
         text.gauge("process_open_fds", "Open file descriptors.", open);
         text.gauge("os_fd_used", "Open file descriptors.", open);
     }

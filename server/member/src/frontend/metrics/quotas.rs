@@ -30,23 +30,12 @@ pub(super) fn write(
         "Used share of the limit in the fullest prefix of each rule of --quota-prefix-bytes.",
     );
     for rule in rules.clone() {
-        let shares = usage
-            .iter()
-            .filter(|prefix| prefix.rule == rule)
-            .map(PrefixUsage::share);
+        let shares = usage.iter().filter(|prefix| prefix.rule == rule).map(PrefixUsage::share);
         text.sample(name, &[("rule", &number(rule))], shares.fold(0.0, f64::max));
     }
     let name = "kelson_prefix_quota_refusals_total";
-    text.family(
-        name,
-        "counter",
-        "Writes that each rule of --quota-prefix-bytes has refused.",
-    );
+    text.family(name, "counter", "Writes that each rule of --quota-prefix-bytes has refused.");
     for rule in rules {
-        text.sample(
-            name,
-            &[("rule", &number(rule))],
-            quotas.map_or(0, |quotas| quotas.refusals(rule)),
-        );
+        text.sample(name, &[("rule", &number(rule))], quotas.map_or(0, |quotas| quotas.refusals(rule)));
     }
 }

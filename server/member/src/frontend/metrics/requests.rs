@@ -14,25 +14,13 @@ pub(super) fn write(text: &mut Text, meters: &RequestMeters) {
     let name = "etcd_server_range_duration_seconds";
     text.family(name, "histogram", "How long ranges took to read.");
     by_fate(text, name, &[], &meters.ranges);
-    text.histogram(
-        "etcd_mvcc_hash_duration_seconds",
-        "Hashes of the live state.",
-        &meters.hash,
-    );
-    text.histogram(
-        "etcd_mvcc_hash_rev_duration_seconds",
-        "Hashes of the history.",
-        &meters.hash_kv,
-    );
+    text.histogram("etcd_mvcc_hash_duration_seconds", "Hashes of the live state.", &meters.hash);
+    text.histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes of the history.", &meters.hash_kv);
 }
 
 /// Writes the usage of the response budget.
 pub(super) fn response_budget(text: &mut Text, usage: BudgetUsage) {
-    text.gauge(
-        "kelson_response_memory_limit_bytes",
-        "The memory budget for responses.",
-        usage.limit_bytes,
-    );
+    text.gauge("kelson_response_memory_limit_bytes", "The memory budget for responses.", usage.limit_bytes);
     text.gauge(
         "kelson_response_memory_bytes",
         "Memory reserved for responses that clients have not read yet.",

@@ -10,11 +10,7 @@ pub(super) fn write(text: &mut Text, status: StorageStatus) {
         "Bytes that the database file takes on the disk.",
         status.disk_bytes,
     );
-    text.gauge(
-        "kelson_storage_compressing",
-        "Whether new rows are compressed.",
-        u8::from(status.compresses),
-    );
+    text.gauge("kelson_storage_compressing", "Whether new rows are compressed.", u8::from(status.compresses));
     text.gauge(
         "kelson_storage_converting",
         "Whether stored data has yet to be converted to the member's compression and encryption key.",

@@ -173,9 +173,7 @@ impl<G: Grpc> Site<G> {
                 accepted = listener.accept() => accepted,
             };
             let (builder, shared, web) = (builder.clone(), site.clone(), web.clone());
-            site.place(accepted, &workers, move |accepted| {
-                connection(accepted, builder, shared, web)
-            });
+            site.place(accepted, &workers, move |accepted| connection(accepted, builder, shared, web));
         }
     }
 
@@ -217,9 +215,7 @@ impl<G: Grpc> Site<G> {
         if head::is_over_http2(&request) {
             let response = self.dispatch(context, request).map(head::without_content);
             return Either::Right(
-                response
-                    .map(|reply| reply.map(|body| EitherBody::Left(SiteBody::Plain(body))))
-                    .boxed(),
+                response.map(|reply| reply.map(|body| EitherBody::Left(SiteBody::Plain(body)))).boxed(),
             );
         }
         Either::Left(self.dispatch(context, request))
@@ -272,13 +268,8 @@ impl<G: Grpc> Site<G> {
                     *context.session.lock() = session;
                 }
                 if is_shared {
-                    response = response.map(|body| {
-                        Sliced::new(TrackedBody {
-                            body,
-                            request: in_flight,
-                        })
-                        .boxed_unsync()
-                    });
+                    response = response
+                        .map(|body| Sliced::new(TrackedBody { body, request: in_flight }).boxed_unsync());
                 }
                 return response.map(EitherBody::Right);
             }
@@ -433,10 +424,7 @@ async fn serve_http<G: Grpc>(
         usage: Arc::default(),
         session: Mutex::new(None),
     });
-    let stream = Linger::new(
-        ProgressWriter::new(stream, peer.connection().clone()),
-        lingers.clone(),
-    );
+    let stream = Linger::new(ProgressWriter::new(stream, peer.connection().clone()), lingers.clone());
     let service = hyper::service::service_fn({
         let context = context.clone();
         move |mut request: Request<Incoming>| {
@@ -488,10 +476,7 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// gRPC's Unavailable, in the words of etcd's `ErrGRPCStopped`: clients go on elsewhere.
 fn stopped_status(headers: &mut HeaderMap) {
     headers.insert(GRPC_STATUS, HeaderValue::from_static("14"));
-    headers.insert(
-        GRPC_MESSAGE,
-        HeaderValue::from_static("etcdserver: server stopped"),
-    );
+    headers.insert(GRPC_MESSAGE, HeaderValue::from_static("etcdserver: server stopped"));
 }
 
 fn stopped<B>() -> Response<SiteBody<B>> {

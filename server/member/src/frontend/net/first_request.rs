@@ -30,10 +30,7 @@ pub(super) fn method_and_path(read: &[u8]) -> Option<(Method, String)> {
     }
     let mut words = read.splitn(3, |byte| b" ?".contains(byte));
     let (method, path, _rest) = (words.next()?, words.next()?, words.next()?);
-    Some((
-        Method::from_bytes(method).ok()?,
-        String::from_utf8_lossy(path).into_owned(),
-    ))
+    Some((Method::from_bytes(method).ok()?, String::from_utf8_lossy(path).into_owned()))
 }
 
 /// Replays `read` to a throwaway server in memory, because the headers are compressed.

@@ -27,9 +27,7 @@ const FULL_TIMEOUT: Duration = Duration::from_secs(60);
 /// it differs.
 fn match_start(matched: usize, read: &[u8]) -> Option<usize> {
     let mut pairs = read.iter().zip(&HTTP2_START[matched..]);
-    pairs
-        .all(|(byte, expected)| byte == expected)
-        .then_some(matched + read.len())
+    pairs.all(|(byte, expected)| byte == expected).then_some(matched + read.len())
 }
 
 /// A connection whose flush fails once its HTTP/1.1 client has left.

@@ -44,9 +44,7 @@ impl Usage {
     pub(super) async fn idle(&self) {
         let mut in_flight = self.in_flight.subscribe();
         loop {
-            let has_changed = tokio::time::timeout(IDLE_AFTER, in_flight.changed())
-                .await
-                .is_ok();
+            let has_changed = tokio::time::timeout(IDLE_AFTER, in_flight.changed()).await.is_ok();
             if !has_changed && *in_flight.borrow() == 0 && !self.is_kept.load(Ordering::Relaxed) {
                 return;
             }
@@ -79,9 +77,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for TrackedBody<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Ok(frame)) = &frame
-            && frame
-                .data_ref()
-                .is_some_and(|part| part.len() > SMALL_PART_BYTES_MAX)
+            && frame.data_ref().is_some_and(|part| part.len() > SMALL_PART_BYTES_MAX)
         {
             self.request.0.keep();
         }
@@ -109,10 +105,7 @@ mod tests {
         let is_idle = async || tokio::time::timeout(10 * IDLE_AFTER, usage.idle()).await.is_ok();
         for (bytes, is_idle_afterwards) in [(SMALL_PART_BYTES_MAX, true), (SMALL_PART_BYTES_MAX + 1, false)] {
             let body = Full::new(Bytes::from(vec![0; bytes]));
-            let response = TrackedBody {
-                body,
-                request: usage.begin_request(),
-            };
+            let response = TrackedBody { body, request: usage.begin_request() };
             assert!(!is_idle().await);
             response.collect().await.unwrap();
             assert_eq!(is_idle().await, is_idle_afterwards);

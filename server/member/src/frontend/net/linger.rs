@@ -30,11 +30,7 @@ pub(super) struct Linger<S> {
 impl<S: AsyncRead + Unpin> Linger<S> {
     /// Wraps `stream`. Its shutdown waits only if `is_enabled` has been set by then.
     pub(super) fn new(stream: S, is_enabled: Arc<AtomicBool>) -> Self {
-        Self {
-            stream,
-            is_enabled,
-            deadline: None,
-        }
+        Self { stream, is_enabled, deadline: None }
     }
 
     /// Discards the input until it ends or fails, or [`LINGER_MAX`] has passed.
@@ -102,11 +98,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn shutdown_waits_for_the_client_only_if_enabled_and_not_for_ever() {
-        for (is_enabled, closes, expected) in [
-            (false, false, Duration::ZERO),
-            (true, true, Duration::ZERO),
-            (true, false, LINGER_MAX),
-        ] {
+        for (is_enabled, closes, expected) in
+            [(false, false, Duration::ZERO), (true, true, Duration::ZERO), (true, false, LINGER_MAX)]
+        {
             let (mut client, server) = duplex(1 << 16);
             client.write_all(&[0; 10_000]).await.unwrap();
             let (_client, began) = ((!closes).then_some(client), Instant::now());

@@ -84,10 +84,7 @@ impl Listener {
 
     /// Makes this a metrics listener: it has a pool of its own, and uses the clients' pool when that is full.
     pub(crate) fn for_metrics(self) -> Self {
-        Self {
-            pool: &budget().metrics,
-            ..self
-        }
+        Self { pool: &budget().metrics, ..self }
     }
 
     /// Where it listens.
@@ -163,10 +160,7 @@ impl Accepted {
 
     /// Shakes hands where TLS is spoken. None: the client was turned away, and the log knows why.
     pub(super) async fn handshake(self) -> Option<Established> {
-        let clear = |socket| Established {
-            stream: Stream::Clear(socket),
-            recheck: None,
-        };
+        let clear = |socket| Established { stream: Stream::Clear(socket), recheck: None };
         let Some(site) = self.security else {
             return Some(clear(self.socket));
         };

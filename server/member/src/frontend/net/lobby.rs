@@ -183,10 +183,6 @@ impl<G: Grpc> Lobby<G> {
             }
             None => self.endpoints.wait_or_starting().reply(),
         };
-        Ok(if head::is_over_http2(&request) {
-            head::without_content(reply)
-        } else {
-            reply
-        })
+        Ok(if head::is_over_http2(&request) { head::without_content(reply) } else { reply })
     }
 }

@@ -30,11 +30,7 @@ pub(crate) struct RequestBody {
 impl RequestBody {
     /// Wraps `body`. The discarding task belongs to `tasks`, and ends when `drain` is cancelled.
     pub(crate) fn new(body: Incoming, tasks: TaskTracker, drain: CancellationToken) -> Self {
-        Self {
-            body: Some(body),
-            tasks,
-            drain,
-        }
+        Self { body: Some(body), tasks, drain }
     }
 }
 
@@ -57,9 +53,7 @@ impl Body for RequestBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body
-            .as_ref()
-            .map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
     }
 }
 

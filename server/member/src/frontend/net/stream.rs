@@ -46,10 +46,7 @@ impl Stream {
             Some(name) => format!("{name}:{}", local.port()),
             None => SocketAddr::new(local.ip().to_canonical(), local.port()).to_string(),
         });
-        Arrival {
-            is_secure: matches!(self, Self::Tls(_)),
-            authority: authority.unwrap_or_default(),
-        }
+        Arrival { is_secure: matches!(self, Self::Tls(_)), authority: authority.unwrap_or_default() }
     }
 
     /// Describes the client: its address, and the name in its certificate. Also returns that certificate.
@@ -64,9 +61,7 @@ impl Stream {
             Socket::Unix(_) => None,
         };
         let certificate = leaf.map(|leaf| ClientCertificate::of(leaf).unwrap_or_default());
-        let common_name = certificate
-            .as_ref()
-            .map(|certificate| certificate.common_name.as_str());
+        let common_name = certificate.as_ref().map(|certificate| certificate.common_name.as_str());
         (Peer::new(address, common_name), certificate)
     }
 }

@@ -29,12 +29,7 @@ impl Web {
         gateway: Gateway,
         status_page: StatusPage,
     ) -> Self {
-        Self {
-            settings,
-            router,
-            gateway,
-            status_page,
-        }
+        Self { settings, router, gateway, status_page }
     }
 
     /// Returns the member's gRPC service.

@@ -52,14 +52,8 @@ pub(super) fn breakdown(
         prefix: readable(&escape(prefix)),
         count: total.count,
         bytes: total.bytes,
-        other_count: rows
-            .iter()
-            .map(|row| row.count)
-            .fold(total.count, u64::saturating_sub),
-        other_bytes: rows
-            .iter()
-            .map(|row| row.bytes)
-            .fold(total.bytes, u64::saturating_sub),
+        other_count: rows.iter().map(|row| row.count).fold(total.count, u64::saturating_sub),
+        other_bytes: rows.iter().map(|row| row.bytes).fold(total.bytes, u64::saturating_sub),
         rows: rows.iter().map(row).collect(),
     }
 }

@@ -52,15 +52,11 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn of(config: &config::Config) -> Self {
-        let flawed = |flaw: &Flaw| report::FlawedRule {
-            rule: Some(flaw.rule.clone()),
-            cause: flaw.cause.clone(),
-        };
+        let flawed =
+            |flaw: &Flaw| report::FlawedRule { rule: Some(flaw.rule.clone()), cause: flaw.cause.clone() };
         Self {
             listeners: listeners(config),
-            advertised_peer_urls: (config.cluster.advertise_peer_urls.iter())
-                .map(Url::to_string)
-                .collect(),
+            advertised_peer_urls: (config.cluster.advertise_peer_urls.iter()).map(Url::to_string).collect(),
             unsafe_no_fsync: config.unsafe_no_fsync,
             is_throwaway: config.is_throwaway,
             max_learners: config.membership.max_learners,
@@ -122,12 +118,7 @@ pub(super) async fn report(
         certificates: certificates.expiries().iter().map(certificate).collect(),
         client_certificates: client_certificates(certificates),
         listeners: settings.listeners.clone(),
-        advertised_peer_urls: settings
-            .advertised_peer_urls
-            .iter()
-            .take(URLS_MAX)
-            .map(bounded)
-            .collect(),
+        advertised_peer_urls: settings.advertised_peer_urls.iter().take(URLS_MAX).map(bounded).collect(),
         failed_dials: None,
         alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
         database: report::Database {
@@ -184,9 +175,7 @@ pub(super) async fn report(
     }
     if settings.is_throwaway {
         // The user has not set that flag, and the data is deleted anyway.
-        report
-            .problems
-            .retain(|problem| problem.kind() != Some(ProblemKind::UnsafeNoFsync));
+        report.problems.retain(|problem| problem.kind() != Some(ProblemKind::UnsafeNoFsync));
     }
     problems::sort(&mut report.problems);
     report
@@ -195,15 +184,8 @@ pub(super) async fn report(
 /// Returns the listeners through which keys can be read or changed.
 fn listeners(config: &Config) -> Vec<report::Listener> {
     let listener = |url: &Url, is_for_peers| {
-        let tls = if is_for_peers {
-            &config.security.peer
-        } else {
-            &config.security.client
-        };
-        let is_loopback = url
-            .host()
-            .parse()
-            .is_ok_and(|address: IpAddr| address.is_loopback());
+        let tls = if is_for_peers { &config.security.peer } else { &config.security.client };
+        let is_loopback = url.host().parse().is_ok_and(|address: IpAddr| address.is_loopback());
         report::Listener {
             url: bounded(url.as_str()),
             is_for_peers,
@@ -212,20 +194,9 @@ fn listeners(config: &Config) -> Vec<report::Listener> {
             requires_certificate: url.is_tls() && tls.trusted_ca_file.is_some(),
         }
     };
-    let gateway = if config.http.gateway {
-        &config.listen.client_http[..]
-    } else {
-        &[]
-    };
-    let clients = config
-        .listen
-        .client
-        .iter()
-        .chain(gateway)
-        .map(|url| listener(url, false));
-    clients
-        .chain(config.listen.peer.iter().map(|url| listener(url, true)))
-        .collect()
+    let gateway = if config.http.gateway { &config.listen.client_http[..] } else { &[] };
+    let clients = config.listen.client.iter().chain(gateway).map(|url| listener(url, false));
+    clients.chain(config.listen.peer.iter().map(|url| listener(url, true))).collect()
 }
 
 fn members(context: &ServiceContext, status: &NodeStatus, peers: &PeerView) -> Vec<report::Member> {
@@ -285,12 +256,7 @@ fn add_health(member: &mut report::Member, health: &MemberHealth) {
     member.is_witness &= priority.is_err();
     member.fsync_us = health.fsync.map(micros);
     member.stall = health.stall.as_ref().map(|stall| report::Stall {
-        part: if stall.part == DiskPart::Wal {
-            "wal"
-        } else {
-            "database"
-        }
-        .to_owned(),
+        part: if stall.part == DiskPart::Wal { "wal" } else { "database" }.to_owned(),
         seconds: stall.duration.as_secs(),
     });
     let space = health.space;
@@ -299,26 +265,16 @@ fn add_health(member: &mut report::Member, health: &MemberHealth) {
     member.round_trip_us = health.round_trip.map(micros);
     member.certificate_expiry_ms = health.certificate_expiry.map(unix_millis);
     member.cannot_send_entries = health.cannot_send_entries;
-    member.cannot_forward_to = health
-        .cannot_forward_to
-        .iter()
-        .map(|id| format!("{id:x}"))
-        .collect();
+    member.cannot_forward_to = health.cannot_forward_to.iter().map(|id| format!("{id:x}")).collect();
     member.narrow_links = health.narrow_links.iter().map(|id| format!("{id:x}")).collect();
 }
 
 /// Returns each link once, although both of its ends may report it.
 fn one_way_links(node: &Node) -> Vec<report::Link> {
-    let reports = node
-        .members()
-        .into_iter()
-        .filter_map(|member| node.health(member.id));
+    let reports = node.members().into_iter().filter_map(|member| node.health(member.id));
     let links = reports.flat_map(|health| health.one_way_links);
     let links: BTreeSet<_> = links.map(|link| (link.from, link.to)).collect();
-    let link = |(from, to)| report::Link {
-        from_id: format!("{from:x}"),
-        to_id: format!("{to:x}"),
-    };
+    let link = |(from, to)| report::Link { from_id: format!("{from:x}"), to_id: format!("{to:x}") };
     links.into_iter().take(MEMBERS_MAX).map(link).collect()
 }
 
@@ -354,10 +310,7 @@ fn client_certificates(certificates: &Certificates) -> report::ClientCertificate
         open_connections: usage.open_connections as u64,
         connection_age_ms: millis(usage.connected.elapsed()),
     };
-    report::ClientCertificates {
-        entries: entries.into_iter().map(entry).collect(),
-        is_complete,
-    }
+    report::ClientCertificates { entries: entries.into_iter().map(entry).collect(), is_complete }
 }
 
 /// Converts Unix seconds to milliseconds. A time before 1970 becomes 0.
@@ -371,36 +324,24 @@ fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {
         AlarmKind::NoSpace => "NOSPACE",
         AlarmKind::Corrupt => "CORRUPT",
     };
-    report::Alarm {
-        member_id: format!("{member:x}"),
-        alarm: alarm.to_owned(),
-    }
+    report::Alarm { member_id: format!("{member:x}"), alarm: alarm.to_owned() }
 }
 
 fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
     let (reader, by_prefix) = (context.reader(), context.shared.prefix_quotas.get());
     let usage = by_prefix.map(|quotas| quotas.usage(reader)).unwrap_or_default();
-    let prefixes = usage
-        .into_iter()
-        .take(PREFIX_QUOTAS_MAX)
-        .map(|usage| report::PrefixQuota {
-            rule: usage.rule + 1,
-            prefix: Some(readable(&key_text::escape(&usage.prefix))),
-            bytes: usage.bytes,
-            limit_bytes: usage.limit_bytes,
-            is_full: usage.is_full,
-        });
+    let prefixes = usage.into_iter().take(PREFIX_QUOTAS_MAX).map(|usage| report::PrefixQuota {
+        rule: usage.rule + 1,
+        prefix: Some(readable(&key_text::escape(&usage.prefix))),
+        bytes: usage.bytes,
+        limit_bytes: usage.limit_bytes,
+        is_full: usage.is_full,
+    });
     report::Quotas {
         compacts_near_quota: settings.compacts_near_quota,
         compaction_age_seconds: context.shared.near_quota.age().map(|age| age.as_secs()),
-        is_used_by_kubernetes: KUBERNETES_KEYS
-            .iter()
-            .any(|key| reader.value_bytes(key).is_some()),
-        prefix_rules: Some(
-            by_prefix
-                .map(|quotas| quotas.rules.to_string())
-                .unwrap_or_default(),
-        ),
+        is_used_by_kubernetes: KUBERNETES_KEYS.iter().any(|key| reader.value_bytes(key).is_some()),
+        prefix_rules: Some(by_prefix.map(|quotas| quotas.rules.to_string()).unwrap_or_default()),
         prefixes: prefixes.collect(),
         flawed_rules: settings.flawed_rules.clone(),
     }
@@ -415,15 +356,11 @@ fn backup(context: &ServiceContext) -> report::Backup {
         scheduled_time_ms: time.map(|seconds| seconds * 1000),
         is_plaintext: scheduled.is_plaintext.load(Ordering::Relaxed),
         scheduled_failures: scheduled.failures.load(Ordering::Relaxed),
-        snapshot: context
-            .shared
-            .activity
-            .last_snapshot()
-            .map(|sent| report::Snapshot {
-                time_ms: millis(sent.at),
-                revision: sent.revision,
-                bytes: sent.bytes,
-            }),
+        snapshot: context.shared.activity.last_snapshot().map(|sent| report::Snapshot {
+            time_ms: millis(sent.at),
+            revision: sent.revision,
+            bytes: sent.bytes,
+        }),
     }
 }
 
@@ -431,18 +368,12 @@ fn archive(context: &ServiceContext) -> Option<report::Archive> {
     let metrics = &context.shared.archive;
     Some(report::Archive {
         age_seconds: metrics.age(wall_time())?.as_secs(),
-        timeline: context
-            .reader()
-            .timeline()
-            .map(|timeline| crate::archive::name::directory(timeline.id)),
+        timeline: context.reader().timeline().map(|timeline| crate::archive::name::directory(timeline.id)),
         newest_time_ms: metrics.newest_ms(),
         queue_bytes: metrics.queue_bytes.load(Ordering::Relaxed),
         gaps: metrics.gaps.load(Ordering::Relaxed),
         error: metrics.error(),
-        upkeep_errors: Task::UPKEEP
-            .iter()
-            .filter_map(|(task, _)| metrics.lasting_error(*task))
-            .collect(),
+        upkeep_errors: Task::UPKEEP.iter().filter_map(|(task, _)| metrics.lasting_error(*task)).collect(),
     })
 }
 

@@ -40,11 +40,7 @@ pub(super) struct History {
 impl History {
     /// Creates an empty history that begins now.
     pub(crate) fn new() -> Self {
-        Self {
-            began: Instant::now(),
-            points: Mutex::default(),
-            keys: Mutex::default(),
-        }
+        Self { began: Instant::now(), points: Mutex::default(), keys: Mutex::default() }
     }
 
     /// Returns the future that takes samples until it is dropped. Writes count from this call on.

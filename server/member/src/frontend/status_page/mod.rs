@@ -56,21 +56,9 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, content type and content of each file.
 const FILES: [(&str, &str, &str); 11] = [
-    (
-        "/status",
-        "text/html; charset=utf-8",
-        include_str!("assets/index.html"),
-    ),
-    (
-        "/status/style.css",
-        "text/css; charset=utf-8",
-        include_str!("assets/style.css"),
-    ),
-    (
-        "/status/icon.svg",
-        "image/svg+xml",
-        include_str!("assets/icon.svg"),
-    ),
+    ("/status", "text/html; charset=utf-8", include_str!("assets/index.html")),
+    ("/status/style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
+    ("/status/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
     ("/status/api.js", SCRIPT, include_str!("assets/api.js")),
     ("/status/app.js", SCRIPT, include_str!("assets/app.js")),
     ("/status/chart.js", SCRIPT, include_str!("assets/chart.js")),
@@ -156,9 +144,7 @@ pub fn parse_prefix(prefix: &str) -> Result<Vec<u8>, String> {
 /// Adds the headers that keep other origins and injected markup out.
 pub fn protect(mut response: Reply) -> Reply {
     for (name, value) in HEADERS {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response
 }
@@ -230,15 +216,9 @@ impl StatusPage {
             Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
         };
         let context = self.router.context();
-        let mut report = collect::report(
-            context,
-            &self.history,
-            &self.certificates,
-            &self.settings,
-            &prefix,
-            shows_keys,
-        )
-        .await;
+        let mut report =
+            collect::report(context, &self.history, &self.certificates, &self.settings, &prefix, shows_keys)
+                .await;
         if query.first("dial") == "true" {
             let advertised = &self.settings.advertised_peer_urls;
             report.failed_dials = Some(self.test_dials.run(&context.node, advertised).await);
@@ -253,10 +233,7 @@ impl StatusPage {
         // Another origin can send this content type only after a preflight request, which is refused.
         let kind = request.headers.get(header::CONTENT_TYPE);
         if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json")) {
-            return failure(
-                StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                "the content type must be application/json",
-            );
+            return failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, "the content type must be application/json");
         }
         let body = tokio::time::timeout(LOGIN_BODY_TIMEOUT, Limited::new(body, LOGIN_BYTES_MAX).collect());
         let body = body.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
@@ -269,11 +246,7 @@ impl StatusPage {
         if !self.router.context().reader().is_auth_enabled() {
             return json(StatusCode::OK, &Session { token: None });
         }
-        match self
-            .router
-            .log_in(request, AuthenticateRequest { name, password })
-            .await
-        {
+        match self.router.log_in(request, AuthenticateRequest { name, password }).await {
             Ok(token) => json(StatusCode::OK, &Session { token: Some(token) }),
             Err(error) => refusal(&error),
         }
@@ -285,11 +258,9 @@ impl StatusPage {
 fn refusal(error: &ClientError) -> Reply {
     use ClientError::{AuthFailed, AuthNoPassword, AuthOldRevision, InvalidAuthToken, UserEmpty};
     match error {
-        UserEmpty | InvalidAuthToken | AuthOldRevision | AuthFailed | AuthNoPassword => with_header(
-            failure(StatusCode::UNAUTHORIZED, error.text()),
-            header::WWW_AUTHENTICATE,
-            "Bearer",
-        ),
+        UserEmpty | InvalidAuthToken | AuthOldRevision | AuthFailed | AuthNoPassword => {
+            with_header(failure(StatusCode::UNAUTHORIZED, error.text()), header::WWW_AUTHENTICATE, "Bearer")
+        }
         ClientError::PermissionDenied | ClientError::UserNotFound => {
             failure(StatusCode::FORBIDDEN, error.text())
         }
@@ -300,12 +271,7 @@ fn refusal(error: &ClientError) -> Reply {
 
 /// Responds with a [`Failure`].
 pub fn failure(status: StatusCode, error: &str) -> Reply {
-    json(
-        status,
-        &Failure {
-            error: error.to_owned(),
-        },
-    )
+    json(status, &Failure { error: error.to_owned() })
 }
 
 /// Responds with `document`.

@@ -76,19 +76,11 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     }));
     if report.unsafe_no_fsync {
         let text = "The member runs with --unsafe-no-fsync, so a power loss can lose acknowledged writes or corrupt its data.";
-        problems.push(Problem::new(
-            ProblemKind::UnsafeNoFsync,
-            Some(&report.member_id),
-            text,
-        ));
+        problems.push(Problem::new(ProblemKind::UnsafeNoFsync, Some(&report.member_id), text));
     }
     if report.watchers.slowest.iter().any(|watcher| watcher.is_blocked) {
         let text = "A watch client does not keep up with its events.";
-        problems.push(Problem::new(
-            ProblemKind::SlowWatcher,
-            Some(&report.member_id),
-            text,
-        ));
+        problems.push(Problem::new(ProblemKind::SlowWatcher, Some(&report.member_id), text));
     }
     sort(&mut problems);
     problems
@@ -98,10 +90,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
 /// because their remedies could lose data or need a quorum.
 pub(super) fn sort(problems: &mut [Problem]) {
     problems.sort_by_key(|problem| {
-        let is_first = matches!(
-            problem.kind(),
-            Some(ProblemKind::MissingFile | ProblemKind::NoQuorum)
-        );
+        let is_first = matches!(problem.kind(), Some(ProblemKind::MissingFile | ProblemKind::NoQuorum));
         (!is_first, !problem.is_critical, problem.severity)
     });
 }
@@ -116,10 +105,8 @@ pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
         (report.problems).retain(|problem| {
             problem.kind() != Some(ProblemKind::StalledDisk) || problem.member_id.as_deref() != member_id
         });
-        let text = format!(
-            "{} was deleted, moved or replaced, so the member refuses writes.",
-            path.display()
-        );
+        let text =
+            format!("{} was deleted, moved or replaced, so the member refuses writes.", path.display());
         let problem = Problem::new(ProblemKind::MissingFile, member_id, text);
         report.problems.push(problem);
     }
@@ -131,10 +118,7 @@ impl Problem {
     pub(super) fn new(kind: ProblemKind, member_id: Option<&str>, symptom: impl Into<String>) -> Self {
         let problem = Self {
             is_critical: kind.is_critical(),
-            parts: ProblemParts {
-                symptom: symptom.into(),
-                ..ProblemParts::default()
-            },
+            parts: ProblemParts { symptom: symptom.into(), ..ProblemParts::default() },
             kind: kind.name().to_owned(),
             member_id: member_id.map(str::to_owned),
             ..Self::default()
@@ -179,11 +163,7 @@ pub fn frequent_elections(report: &Report) -> Option<Problem> {
 
 fn alarm(report: &Report, alarm: &Alarm) -> Problem {
     let about = |effect: &str| {
-        let text = format!(
-            "{} alarm of member {}: {effect}",
-            alarm.alarm,
-            report.name_of(&alarm.member_id)
-        );
+        let text = format!("{} alarm of member {}: {effect}", alarm.alarm, report.name_of(&alarm.member_id));
         Problem::about(ProblemKind::Alarm, &alarm.member_id, text)
     };
     // An alarm does not record whether a disk or the quota has raised it.
@@ -201,10 +181,7 @@ fn alarm(report: &Report, alarm: &Alarm) -> Problem {
         }
         _ => return about("requests are refused until it is disarmed."),
     };
-    Problem {
-        link: Some(NOSPACE_LINK.to_owned()),
-        ..problem
-    }
+    Problem { link: Some(NOSPACE_LINK.to_owned()), ..problem }
 }
 
 /// Returns a space and a sentence about what fills the database, or nothing if key names are hidden. If the
@@ -257,10 +234,7 @@ fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
         return Some(Problem::about(ProblemKind::StalledDisk, &member.id, text));
     }
     let fsync = member.fsync_us.filter(|fsync| *fsync >= SLOW_FSYNC_US)?;
-    let text = format!(
-        "The disk of member {name} is slow: an fsync takes {}.",
-        micros(fsync)
-    );
+    let text = format!("The disk of member {name} is slow: an fsync takes {}.", micros(fsync));
     Some(Problem::about(ProblemKind::SlowDisk, &member.id, text))
 }
 
@@ -327,15 +301,10 @@ pub struct NearExpiry {
 pub fn expiry(report: &Report, expiry_ms: u64) -> Option<NearExpiry> {
     let distance = expiry_ms.abs_diff(report.time_ms) / 1000;
     if expiry_ms < report.time_ms {
-        return Some(NearExpiry {
-            when: format!("expired {} ago", seconds(distance)),
-            has_expired: true,
-        });
+        return Some(NearExpiry { when: format!("expired {} ago", seconds(distance)), has_expired: true });
     }
-    (distance < EXPIRY_SECONDS).then(|| NearExpiry {
-        when: format!("expires in {}", seconds(distance)),
-        has_expired: false,
-    })
+    (distance < EXPIRY_SECONDS)
+        .then(|| NearExpiry { when: format!("expires in {}", seconds(distance)), has_expired: false })
 }
 
 fn peer_certificate(report: &Report, member: &Member, name: &str) -> Option<Problem> {
@@ -368,10 +337,7 @@ fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
 fn quota(report: &Report) -> Option<Problem> {
     let in_use = u128::from(report.database.in_use_bytes);
     let percent = (in_use * 100).checked_div(report.database.quota_bytes?.into())?;
-    let text = format!(
-        "The database uses {percent}% of its quota.{}",
-        largest_prefix(report)
-    );
+    let text = format!("The database uses {percent}% of its quota.{}", largest_prefix(report));
     (percent >= QUOTA_PERCENT).then(|| Problem::new(ProblemKind::Quota, Some(&report.member_id), text))
 }
 
@@ -395,17 +361,10 @@ fn prefix_quota(usage: &PrefixQuota) -> Option<Problem> {
         None => format!("A prefix of rule {}", usage.rule),
     };
     let (share, limit) = (percent(usage.bytes, usage.limit_bytes), bytes(usage.limit_bytes));
-    let effect = if usage.is_full {
-        ", and refuses new keys"
-    } else {
-        ""
-    };
+    let effect = if usage.is_full { ", and refuses new keys" } else { "" };
     let text = format!("{subject} uses {share} of its quota of {limit}{effect}.");
     let problem = Problem::new(ProblemKind::PrefixQuota, None, text).critical_if(usage.is_full);
-    Some(Problem {
-        subject: Some(subject),
-        ..problem
-    })
+    Some(Problem { subject: Some(subject), ..problem })
 }
 
 /// Blames no member, so that the doctor reports a rule that all members have only once.
@@ -414,10 +373,7 @@ fn prefix_rule(FlawedRule { rule, cause }: &FlawedRule) -> Problem {
         Some(rule) => format!("The rule \"{rule}\" of --quota-prefix-bytes {cause}."),
         None => format!("A rule of --quota-prefix-bytes {cause}."),
     };
-    Problem {
-        subject: Some(text.clone()),
-        ..Problem::new(ProblemKind::PrefixRule, None, text)
-    }
+    Problem { subject: Some(text.clone()), ..Problem::new(ProblemKind::PrefixRule, None, text) }
 }
 
 fn backup(report: &Report) -> Option<Problem> {
@@ -433,14 +389,8 @@ fn backup(report: &Report) -> Option<Problem> {
 fn archive(report: &Report) -> Option<Problem> {
     let archive = report.archive.as_ref()?;
     let has_never_worked = archive.newest_time_ms.is_none() && archive.error.is_some();
-    let cause = archive
-        .error
-        .as_ref()
-        .map(|error| format!(" Last failure: {error}"));
-    let (age, cause) = (
-        super::units::seconds(archive.age_seconds),
-        cause.unwrap_or_default(),
-    );
+    let cause = archive.error.as_ref().map(|error| format!(" Last failure: {error}"));
+    let (age, cause) = (super::units::seconds(archive.age_seconds), cause.unwrap_or_default());
     let text = if has_never_worked || archive.age_seconds >= ARCHIVE_SECONDS {
         format!("The changes of the last {age} cannot be restored from the archive.{cause}")
     } else if let [error] = &archive.upkeep_errors[..]
@@ -467,28 +417,13 @@ mod tests {
     #[test]
     fn only_an_immutable_file_gets_the_remedy_for_a_bucket_that_keeps_files() {
         for (error, is_immutable) in [
-            (
-                "cannot prune the archive: 403 Forbidden: RetentionPolicyNotMet",
-                true,
-            ),
-            (
-                "cannot prune the archive: Conflict BlobImmutableDueToLegalHold (code: 409)",
-                true,
-            ),
-            (
-                "cannot prune the archive: DELETE /immutable-worm/a: 403 Forbidden: AccessDenied",
-                false,
-            ),
-            (
-                "cannot archive a base: 403 Forbidden: RetentionPolicyNotMet",
-                false,
-            ),
+            ("cannot prune the archive: 403 Forbidden: RetentionPolicyNotMet", true),
+            ("cannot prune the archive: Conflict BlobImmutableDueToLegalHold (code: 409)", true),
+            ("cannot prune the archive: DELETE /immutable-worm/a: 403 Forbidden: AccessDenied", false),
+            ("cannot archive a base: 403 Forbidden: RetentionPolicyNotMet", false),
         ] {
             let report = Report {
-                archive: Some(Archive {
-                    upkeep_errors: vec![error.to_owned()],
-                    ..Archive::default()
-                }),
+                archive: Some(Archive { upkeep_errors: vec![error.to_owned()], ..Archive::default() }),
                 ..Report::default()
             };
             let text = archive(&report).unwrap().text;
@@ -510,20 +445,14 @@ mod tests {
             (report.database.in_use_bytes, report.database.quota_bytes) = (79 + step, Some(100));
             (report.backup.interval_seconds, report.backup.scheduled_time_ms) = (Some(60), Some(0));
             report.time_ms = (120 + step) * 1000;
-            report.archive = Some(Archive {
-                age_seconds: 299 + step,
-                ..Archive::default()
-            });
+            report.archive = Some(Archive { age_seconds: 299 + step, ..Archive::default() });
             let election = Election {
                 former_leader_id: Some("b2".to_owned()),
                 text: "a timeout".to_owned(),
                 ..Election::default()
             };
             report.elections = vec![election; 3 + step as usize];
-            find(&report, true)
-                .into_iter()
-                .map(|problem| problem.parts.symptom)
-                .collect::<Vec<_>>()
+            find(&report, true).into_iter().map(|problem| problem.parts.symptom).collect::<Vec<_>>()
         };
         assert!(texts(0).is_empty());
         assert_eq!(
@@ -540,24 +469,12 @@ mod tests {
 
     /// Returns the kinds of the problems of a report by member `a1` about `b2`, each critical one with a `!`.
     fn kinds(change: impl FnOnce(&mut Report, &mut Member)) -> String {
-        let mut report = Report {
-            member_id: "a1".to_owned(),
-            time_ms: 1000,
-            ..Report::default()
-        };
-        let mut peer = Member {
-            id: "b2".to_owned(),
-            is_connected: true,
-            ..Member::default()
-        };
+        let mut report = Report { member_id: "a1".to_owned(), time_ms: 1000, ..Report::default() };
+        let mut peer = Member { id: "b2".to_owned(), is_connected: true, ..Member::default() };
         change(&mut report, &mut peer);
         report.members.push(peer);
         let kind = |problem: Problem| problem.kind + if problem.is_critical { "!" } else { "" };
-        find(&report, true)
-            .into_iter()
-            .map(kind)
-            .collect::<Vec<_>>()
-            .join(" ")
+        find(&report, true).into_iter().map(kind).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -600,14 +517,8 @@ mod tests {
         for (free_mib, in_use_bytes, advises_quota) in [(20, 10, false), (20, 95, true), (900, 10, true)] {
             let mut report = Report::default();
             (report.database.in_use_bytes, report.database.quota_bytes) = (in_use_bytes, Some(100));
-            report.members.push(Member {
-                disk_free_bytes: Some(free_mib << 20),
-                ..Member::default()
-            });
-            let raised = Alarm {
-                member_id: "a1".to_owned(),
-                alarm: "NOSPACE".to_owned(),
-            };
+            report.members.push(Member { disk_free_bytes: Some(free_mib << 20), ..Member::default() });
+            let raised = Alarm { member_id: "a1".to_owned(), alarm: "NOSPACE".to_owned() };
             assert_eq!(alarm(&report, &raised).text.contains("quota"), advises_quota);
         }
     }
@@ -615,22 +526,12 @@ mod tests {
     #[test]
     fn the_advice_for_nospace_has_both_steps_the_end_of_the_alarm_and_the_largest_prefix() {
         let mut report = Report::default();
-        report.database.largest_prefix = Some(Row {
-            name: "/events/".to_owned(),
-            is_prefix: true,
-            ..Row::default()
-        });
-        let raised = Alarm {
-            member_id: "a1".to_owned(),
-            alarm: "NOSPACE".to_owned(),
-        };
+        report.database.largest_prefix =
+            Some(Row { name: "/events/".to_owned(), is_prefix: true, ..Row::default() });
+        let raised = Alarm { member_id: "a1".to_owned(), alarm: "NOSPACE".to_owned() };
         let text = alarm(&report, &raised).text;
         let end = format!("clears by itself below {QUOTA_ROOM_PERCENT}%");
-        for part in [
-            "largest prefix is /events/",
-            "and then run `kelson compact latest`",
-            &end,
-        ] {
+        for part in ["largest prefix is /events/", "and then run `kelson compact latest`", &end] {
             assert!(text.contains(part), "{text}");
         }
         report.hide_keys();
@@ -646,66 +547,35 @@ mod tests {
             (1000, "certificate"),
             (999, "certificate!"),
         ] {
-            assert_eq!(
-                kinds(|_, peer| peer.certificate_expiry_ms = Some(expiry_ms)),
-                expected
-            );
-            let own = Certificate {
-                expiry_ms,
-                ..Certificate::default()
-            };
+            assert_eq!(kinds(|_, peer| peer.certificate_expiry_ms = Some(expiry_ms)), expected);
+            let own = Certificate { expiry_ms, ..Certificate::default() };
             assert_eq!(kinds(|report, _| report.certificates.push(own)), expected);
         }
     }
 
     #[test]
     fn a_prefix_is_a_warning_from_80_percent_and_critical_once_it_refuses() {
-        for (bytes, is_full, expected) in [
-            (79, false, ""),
-            (80, false, "prefix_quota"),
-            (60, true, "prefix_quota!"),
-        ] {
-            let prefixes = vec![PrefixQuota {
-                bytes,
-                is_full,
-                limit_bytes: 100,
-                ..PrefixQuota::default()
-            }];
-            assert_eq!(
-                kinds(|report, _| report.quotas = Quotas {
-                    prefixes,
-                    ..Quotas::default()
-                }),
-                expected
-            );
+        for (bytes, is_full, expected) in
+            [(79, false, ""), (80, false, "prefix_quota"), (60, true, "prefix_quota!")]
+        {
+            let prefixes = vec![PrefixQuota { bytes, is_full, limit_bytes: 100, ..PrefixQuota::default() }];
+            assert_eq!(kinds(|report, _| report.quotas = Quotas { prefixes, ..Quotas::default() }), expected);
         }
     }
 
     #[test]
     fn a_compaction_near_the_quota_is_a_warning_for_an_hour() {
         for (age, expected) in [(3599, "compaction_near_quota"), (3600, "")] {
-            let quotas = Quotas {
-                compaction_age_seconds: Some(age),
-                ..Quotas::default()
-            };
+            let quotas = Quotas { compaction_age_seconds: Some(age), ..Quotas::default() };
             assert_eq!(kinds(|report, _| report.quotas = quotas), expected);
         }
     }
 
     #[test]
     fn lost_and_delayed_entries_are_problems() {
-        assert_eq!(
-            kinds(|_, peer| peer.cannot_send_entries = true),
-            "cannot_send_entries!"
-        );
-        assert_eq!(
-            kinds(|_, peer| peer.narrow_links.push("a1".to_owned())),
-            "narrow_link"
-        );
-        assert_eq!(
-            kinds(|_, peer| peer.cannot_forward_to.push("a1".to_owned())),
-            "cannot_forward!"
-        );
+        assert_eq!(kinds(|_, peer| peer.cannot_send_entries = true), "cannot_send_entries!");
+        assert_eq!(kinds(|_, peer| peer.narrow_links.push("a1".to_owned())), "narrow_link");
+        assert_eq!(kinds(|_, peer| peer.cannot_forward_to.push("a1".to_owned())), "cannot_forward!");
     }
 
     #[test]

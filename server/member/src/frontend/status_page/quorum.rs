@@ -21,15 +21,8 @@ const UNABLE_FAULT_AFTER: Duration = Duration::from_secs(10);
 /// Returns the problems of this member, whose id is `member_id`.
 pub(super) fn problems(context: &ServiceContext, member_id: &str, reach: Reach) -> Vec<Problem> {
     let moves_clients = context.shared.failover.is_enabled();
-    let unable = (context.node.inability()).map(|state| {
-        unable_to_serve(
-            member_id,
-            state.cause,
-            state.since.elapsed(),
-            reach,
-            moves_clients,
-        )
-    });
+    let unable = (context.node.inability())
+        .map(|state| unable_to_serve(member_id, state.cause, state.since.elapsed(), reach, moves_clients));
     unable.into_iter().chain(quorum_at_risk(reach)).collect()
 }
 
@@ -41,10 +34,7 @@ fn unable_to_serve(
     reach: Reach,
     moves_clients: bool,
 ) -> Problem {
-    let unable = format!(
-        "Unable to serve for {}, because {cause}.",
-        seconds(lasted.as_secs())
-    );
+    let unable = format!("Unable to serve for {}, because {cause}.", seconds(lasted.as_secs()));
     if !reach.has_quorum() {
         let Reach { voters, reached } = reach;
         let text = format!("No quorum: this member reaches only {reached} of {voters} voters. {unable}");
@@ -54,12 +44,8 @@ fn unable_to_serve(
         true => "It sends etcd's Go client to other members.",
         false => "Its clients wait until they time out.",
     };
-    Problem::new(
-        ProblemKind::UnableToServe,
-        Some(member_id),
-        format!("{unable} {effect}"),
-    )
-    .critical_if(lasted >= UNABLE_FAULT_AFTER)
+    Problem::new(ProblemKind::UnableToServe, Some(member_id), format!("{unable} {effect}"))
+        .critical_if(lasted >= UNABLE_FAULT_AFTER)
 }
 
 fn quorum_at_risk(reach: Reach) -> Option<Problem> {
@@ -83,16 +69,8 @@ mod tests {
     #[test]
     fn a_member_is_told_to_repair_itself_only_if_it_reaches_a_quorum() {
         for (voters, reached) in [(2, 1), (3, 1), (4, 2), (5, 2)] {
-            assert!(
-                unable(voters, reached, 0)
-                    .remedy()
-                    .starts_with("Either the others are down")
-            );
-            assert!(
-                unable(voters, reached + 1, 0)
-                    .remedy()
-                    .starts_with("Repair its links")
-            );
+            assert!(unable(voters, reached, 0).remedy().starts_with("Either the others are down"));
+            assert!(unable(voters, reached + 1, 0).remedy().starts_with("Repair its links"));
         }
     }
 

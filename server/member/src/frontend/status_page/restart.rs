@@ -65,11 +65,7 @@ async fn dial(node: &Node, member: u64, url: &str) -> Option<FailedDial> {
         Ok(dialed) => dialed.err()?.to_string(),
         Err(_) => format!("{url} cannot be reached"),
     };
-    Some(FailedDial {
-        member_id: format!("{member:x}"),
-        url: bounded(url),
-        error: bounded(error),
-    })
+    Some(FailedDial { member_id: format!("{member:x}"), url: bounded(url), error: bounded(error) })
 }
 
 /// Returns the problem for a `flaw` of this member, whose id is `member_id`.
@@ -85,8 +81,5 @@ pub(super) fn problem(flaw: &Flaw, member_id: &str) -> Problem {
             format!("Peers will refuse the certificate in --{flag} at their next connection: {cause}."),
         ),
     };
-    Problem {
-        subject: Some(flag.to_owned()),
-        ..Problem::new(kind, Some(member_id), symptom)
-    }
+    Problem { subject: Some(flag.to_owned()), ..Problem::new(kind, Some(member_id), symptom) }
 }

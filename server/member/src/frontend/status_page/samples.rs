@@ -92,10 +92,7 @@ mod tests {
                 kv: vec![0; 10].into(),
                 previous: None,
             };
-            ring.push(Arc::new(EventBatch {
-                revision,
-                events: vec![event],
-            }));
+            ring.push(Arc::new(EventBatch { revision, events: vec![event] }));
         }
         ring
     }
@@ -104,10 +101,8 @@ mod tests {
     fn few_writes_are_counted_exactly() {
         let ring = ring(usize::MAX, 24);
         let (_, children) = usage(&writes(&ring, 4, 24), b"");
-        let counts: Vec<_> = children
-            .iter()
-            .map(|child| (&child.name[..], child.count, child.bytes))
-            .collect();
+        let counts: Vec<_> =
+            children.iter().map(|child| (&child.name[..], child.count, child.bytes)).collect();
         assert_eq!(counts, [(&b"/a/"[..], 15, 150), (b"/b/", 5, 50)]);
         assert!(writes(&ring, 24, 24).is_empty());
     }
@@ -115,9 +110,7 @@ mod tests {
     #[test]
     fn a_bounded_sample_estimates_periodic_writers() {
         let ring = ring(usize::MAX, 30 * 128);
-        let sample: Vec<_> = (0..30)
-            .flat_map(|at| writes(&ring, at * 128, at * 128 + 128))
-            .collect();
+        let sample: Vec<_> = (0..30).flat_map(|at| writes(&ring, at * 128, at * 128 + 128)).collect();
         let (total, children) = usage(&sample, b"");
         assert_eq!((sample.len(), total.count), (30 * 32, 30 * 128));
         assert!((720..1200).contains(&children[1].count), "{children:?}");

@@ -52,10 +52,7 @@ pub(crate) struct Adopted {
 impl Adopted {
     fn to_json(&self) -> Value {
         let position = |at: LogPosition| json!({ "term": at.term, "index": at.index });
-        let log_ends = self
-            .log_ends
-            .iter()
-            .map(|(id, end)| (format!("{id:x}"), position(*end)));
+        let log_ends = self.log_ends.iter().map(|(id, end)| (format!("{id:x}"), position(*end)));
         let mut record = position(self.end);
         record["state"] = self.state.into();
         record["log_ends"] = log_ends.collect();
@@ -93,11 +90,7 @@ impl Conversion {
     /// Stages this member's data, with as much of its log as is known to precede `end`.
     pub(super) fn replay_own_log(&self, end: LogPosition) -> Result<Replay, Fault> {
         let (source, summary, staging) = (&self.source, self.source.summary(), &self.swap.staging);
-        let last = if summary.end == end {
-            end.index
-        } else {
-            summary.committed
-        };
+        let last = if summary.end == end { end.index } else { summary.committed };
         // etcd may have run since an earlier attempt, so nothing of that is reused.
         staging.begin()?;
         if let Some(path) = &self.shadow_dir {
@@ -118,10 +111,7 @@ impl Conversion {
                 return Ok(());
             }
             let command = replay.command_of(payload, source.is_before_3_6());
-            replay.apply(
-                position,
-                command.map_err(|doubt| source.refusal(position.index, doubt.text()))?,
-            )
+            replay.apply(position, command.map_err(|doubt| source.refusal(position.index, doubt.text()))?)
         })?;
         Ok(replay)
     }
@@ -129,9 +119,7 @@ impl Conversion {
     /// Converts the data of a member that asks no other.
     pub(super) fn run_alone(&self) -> Result<(), Fault> {
         let end = self.source.summary().end;
-        let (_, state) = self
-            .replay_own_log(end)?
-            .start_cluster(self.source.start_at(end))?;
+        let (_, state) = self.replay_own_log(end)?.start_cluster(self.source.start_at(end))?;
         self.install(Start::Own(Adopted {
             end,
             state: Some(state),
@@ -142,10 +130,7 @@ impl Conversion {
     /// Completes the staged directory, and puts it in the place of etcd's.
     pub(super) fn install(&self, start: Start) -> Result<(), Fault> {
         let (summary, staging) = (self.source.summary(), &self.swap.staging);
-        let log_start = |after: LogPosition| LogStart {
-            after,
-            term: summary.term.max(after.term),
-        };
+        let log_start = |after: LogPosition| LogStart { after, term: summary.term.max(after.term) };
         let log_start = match start {
             Start::Restored => {
                 info!(bytes = self.source.database.bytes(), "converting etcd's database");
@@ -162,18 +147,11 @@ impl Conversion {
                 info!("another member has converted etcd's data; this one starts empty and receives it");
                 staging.begin()?;
                 self.record(&adopted)?;
-                drop(Tables::open(
-                    Arc::new(RealDisk::new()),
-                    &staging.database(),
-                    CACHE_BYTES,
-                )?);
+                drop(Tables::open(Arc::new(RealDisk::new()), &staging.database(), CACHE_BYTES)?);
                 None
             }
         };
-        let identity = Identity {
-            member_id: summary.member_id,
-            cluster_id: summary.cluster_id,
-        };
+        let identity = Identity { member_id: summary.member_id, cluster_id: summary.cluster_id };
         staging.complete(identity, log_start)?;
         self.swap.commit()
     }
@@ -186,9 +164,7 @@ impl Conversion {
             file.sync_all()
         };
         owner::prepare_file(&path);
-        File::create(&path)
-            .and_then(write)
-            .map_err(|error| Fault::io("write", &path, error))
+        File::create(&path).and_then(write).map_err(|error| Fault::io("write", &path, error))
     }
 }
 
@@ -202,9 +178,7 @@ pub(crate) fn adopted(data_dir: &Path) -> Result<Option<Adopted>, Fault> {
         Err(error) => return Err(Fault::io("read", &path, error)),
     };
     let what = "it holds no log position; delete it if all members have left etcd";
-    Adopted::from_json(&record)
-        .map(Some)
-        .ok_or_else(|| Fault::damaged(&path, 0, what))
+    Adopted::from_json(&record).map(Some).ok_or_else(|| Fault::damaged(&path, 0, what))
 }
 
 #[cfg(test)]
@@ -214,11 +188,8 @@ mod tests {
     #[test]
     fn the_record_is_read_with_and_without_log_ends() {
         let read = |text: &str| Adopted::from_json(&serde_json::from_str(text).unwrap());
-        let mut expected = Adopted {
-            end: LogPosition { term: 2, index: 9 },
-            state: Some(7),
-            log_ends: BTreeMap::new(),
-        };
+        let mut expected =
+            Adopted { end: LogPosition { term: 2, index: 9 }, state: Some(7), log_ends: BTreeMap::new() };
         assert_eq!(read(r#"{"index":9,"state":7,"term":2}"#).unwrap(), expected);
         expected.log_ends.insert(0xab, LogPosition { term: 1, index: 8 });
         let text = r#"{"index":9,"log_ends":{"ab":{"index":8,"term":1}},"state":7,"term":2}"#;

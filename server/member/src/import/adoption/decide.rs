@@ -66,21 +66,13 @@ pub(super) fn decide(
         let reason = match report {
             Err(error) => format!("it is down or still runs etcd ({error})"),
             Ok(reply) if (reply.cluster_id, reply.member_id) != (own.cluster_id, *id) => {
-                format!(
-                    "member {:x} of cluster {:x} responds at its URL",
-                    reply.member_id, reply.cluster_id
-                )
+                format!("member {:x} of cluster {:x} responds at its URL", reply.member_id, reply.cluster_id)
             }
             Ok(reply) if reply.is_waiting && reply.voters != own.voters => {
                 "it lists other voters; run etcd on all members until they agree".to_owned()
             }
             Ok(reply) => {
-                if reply.is_waiting {
-                    &mut voters
-                } else {
-                    &mut running
-                }
-                .push(reply);
+                if reply.is_waiting { &mut voters } else { &mut running }.push(reply);
                 continue;
             }
         };
@@ -120,9 +112,7 @@ fn follow(
     let adopted = Adopted {
         end,
         state: peer.state,
-        log_ends: recorded
-            .filter_map(|(id, at)| Some((*id, position(Some(*at))?)))
-            .collect(),
+        log_ends: recorded.filter_map(|(id, at)| Some((*id, position(Some(*at))?))).collect(),
     };
     if adopted.state.is_some() && state_at(own, end) == adopted.state {
         return Ok(Decision::Proceed(Start::Own(adopted)));
@@ -134,9 +124,7 @@ fn follow(
     }
     // Only an equal state can show that the adoption is of this member's data.
     let is_comparable = adopted.state.is_some() && position(own.at) != Some(end);
-    let owner = voters
-        .iter()
-        .find(|voter| is_comparable && position(voter.log_end) == Some(end));
+    let owner = voters.iter().find(|voter| is_comparable && position(voter.log_end) == Some(end));
     let owner = owner.ok_or(UNPROVEN_MIGRATION)?.member_id;
     Ok(Decision::Prepare { end, owner })
 }
@@ -159,27 +147,16 @@ fn choose(own: &AdoptionReply, voters: &[&AdoptionReply], end: LogPosition) -> D
         let owner = voters[0].member_id;
         return Decision::Prepare { end, owner };
     }
-    let busy: Vec<_> = voters
-        .iter()
-        .copied()
-        .filter(|voter| !is_prepared(voter))
-        .collect();
+    let busy: Vec<_> = voters.iter().copied().filter(|voter| !is_prepared(voter)).collect();
     if !busy.is_empty() {
         return wait_for(&busy, "it converts its data");
     }
     let votes = |report: &AdoptionReply| {
         let content = report.content;
-        voters
-            .iter()
-            .filter(|voter| content.is_some() && voter.content == content)
-            .count()
+        voters.iter().filter(|voter| content.is_some() && voter.content == content).count()
     };
     let most = voters.iter().map(|voter| votes(voter)).max().unwrap_or(0);
-    let holders: Vec<_> = voters
-        .iter()
-        .copied()
-        .filter(|voter| votes(voter) == most)
-        .collect();
+    let holders: Vec<_> = voters.iter().copied().filter(|voter| votes(voter) == most).collect();
     if most == 0 {
         return Decision::Refuse("no member could convert its data; the logs above say why".to_owned());
     }
@@ -198,16 +175,11 @@ fn choose(own: &AdoptionReply, voters: &[&AdoptionReply], end: LogPosition) -> D
     let may_lead = is_holder && own.state == chosen && !voters.iter().any(is_rival);
     let own_state = if may_lead { chosen } else { None };
     match own_state {
-        Some(state) if own.is_installing => Decision::Proceed(Start::Own(Adopted {
-            end,
-            state: Some(state),
-            log_ends,
-        })),
+        Some(state) if own.is_installing => {
+            Decision::Proceed(Start::Own(Adopted { end, state: Some(state), log_ends }))
+        }
         Some(_) => Decision::Claim,
-        None => wait_for(
-            &holders,
-            "it has the data that most members have, and starts first",
-        ),
+        None => wait_for(&holders, "it has the data that most members have, and starts first"),
     }
 }
 
@@ -261,18 +233,12 @@ mod tests {
     /// to 3.
     fn adopter(ends: &[(u64, u64)]) -> AdoptionReply {
         let ends = ends.iter().map(|&(term, index)| LogId { term, index });
-        changed(running(prepared(2, Some((7, 70)))), |report| {
-            report.log_ends = (1..).zip(ends).collect()
-        })
+        changed(running(prepared(2, Some((7, 70)))), |report| report.log_ends = (1..).zip(ends).collect())
     }
 
     fn adopted(ends: &[(u64, u64)]) -> Adopted {
         let ends = ends.iter().map(|&(term, index)| LogPosition { term, index });
-        Adopted {
-            end: END,
-            state: Some(70),
-            log_ends: (1..).zip(ends).collect(),
-        }
+        Adopted { end: END, state: Some(70), log_ends: (1..).zip(ends).collect() }
     }
 
     fn with(own: &AdoptionReply, others: &[AdoptionReply]) -> Decision {
@@ -280,13 +246,7 @@ mod tests {
     }
 
     fn after_waiting(own: &AdoptionReply, others: &[AdoptionReply], have_waited: &[u64]) -> Decision {
-        let report = |id| {
-            others
-                .iter()
-                .find(|other| other.member_id == id)
-                .cloned()
-                .ok_or_else(String::new)
-        };
+        let report = |id| others.iter().find(|other| other.member_id == id).cloned().ok_or_else(String::new);
         let peers = (1..=3).filter(|id| *id != own.member_id);
         let peers: Vec<_> = peers.map(|id| (id, report(id))).collect();
         decide(own, &peers, &have_waited.iter().copied().collect())
@@ -301,15 +261,9 @@ mod tests {
 
     #[test]
     fn every_member_prepares_the_most_recent_log() {
-        for (logs, owner) in [
-            ([(2, 9), (3, 5), (3, 4)], 2),
-            ([(3, 4), (3, 5), (3, 5)], 2),
-            ([(3, 5); 3], 1),
-        ] {
-            let all: Vec<_> = (1..)
-                .zip(logs)
-                .map(|(id, (term, index))| waiting(id, term, index))
-                .collect();
+        for (logs, owner) in [([(2, 9), (3, 5), (3, 4)], 2), ([(3, 4), (3, 5), (3, 5)], 2), ([(3, 5); 3], 1)]
+        {
+            let all: Vec<_> = (1..).zip(logs).map(|(id, (term, index))| waiting(id, term, index)).collect();
             for own in all.iter().chain([&waiting(4, 9, 9)]) {
                 assert_eq!(with(own, &all), Decision::Prepare { end: END, owner });
             }
@@ -341,39 +295,24 @@ mod tests {
             ([bad, good, None], vec![]),
             ([bad, good, other], vec![]),
         ] {
-            let all: Vec<_> = (1..)
-                .zip(digests)
-                .map(|(id, digests)| prepared(id, digests))
-                .collect();
+            let all: Vec<_> = (1..).zip(digests).map(|(id, digests)| prepared(id, digests)).collect();
             let claims = all.iter().filter(|own| with(own, &all) == Decision::Claim);
             let claims: Vec<_> = claims.map(|own| own.member_id).collect();
             assert_eq!(claims, expected, "{digests:?}");
-            assert!(
-                matches!(with(&prepared(4, good), &all), Decision::Wait(_)),
-                "a learner"
-            );
+            assert!(matches!(with(&prepared(4, good), &all), Decision::Wait(_)), "a learner");
         }
         let none: Vec<_> = (1..=3).map(|id| prepared(id, None)).collect();
         assert!(matches!(with(&none[0], &none), Decision::Refuse(_)));
-        assert_eq!(
-            waits_for(with(&prepared(1, good), &[prepared(2, good), waiting(3, 1, 1)])),
-            [3]
-        );
+        assert_eq!(waits_for(with(&prepared(1, good), &[prepared(2, good), waiting(3, 1, 1)])), [3]);
     }
 
     #[test]
     fn a_claim_yields_to_another_state_that_is_being_installed() {
-        let claiming = |id, state| {
-            changed(prepared(id, Some((7, state))), |report| {
-                report.is_installing = true
-            })
-        };
+        let claiming =
+            |id, state| changed(prepared(id, Some((7, state))), |report| report.is_installing = true);
         let (own, third) = (claiming(1, 70), prepared(3, Some((7, 70))));
         let start = Start::Own(adopted(&[(3, 5); 3]));
-        assert_eq!(
-            with(&own, &[claiming(2, 70), third.clone()]),
-            Decision::Proceed(start)
-        );
+        assert_eq!(with(&own, &[claiming(2, 70), third.clone()]), Decision::Proceed(start));
         assert!(matches!(with(&own, &[claiming(2, 71), third]), Decision::Wait(_)));
     }
 
@@ -382,10 +321,7 @@ mod tests {
         let ends = [(2, 9), (3, 5), (3, 5)];
         let peers = [adopter(&ends)];
         for own in [waiting(1, 2, 9), waiting(4, 3, 6), prepared(3, Some((8, 80)))] {
-            assert_eq!(
-                with(&own, &peers),
-                Decision::Proceed(Start::Empty(adopted(&ends)))
-            );
+            assert_eq!(with(&own, &peers), Decision::Proceed(Start::Empty(adopted(&ends))));
         }
         for own in [3, 4].map(|id| prepared(id, Some((7, 70)))) {
             assert_eq!(with(&own, &peers), Decision::Proceed(Start::Own(adopted(&ends))));
@@ -421,17 +357,11 @@ mod tests {
         for own in [waiting(1, 2, 9), prepared(1, Some((8, 80))), prepared(1, None)] {
             assert_eq!(waits_for(with(&own, &old)), [3, 2]);
         }
-        assert_eq!(
-            with(&waiting(1, 3, 5), &old),
-            Decision::Prepare { end: END, owner: 1 }
-        );
+        assert_eq!(with(&waiting(1, 3, 5), &old), Decision::Prepare { end: END, owner: 1 });
         assert_eq!(
             with(&waiting(1, 2, 9), &[adopter(&[]), waiting(3, 3, 5)]),
             Decision::Prepare { end: END, owner: 3 }
         );
-        assert_eq!(
-            with(&prepared(1, Some((7, 70))), &old),
-            Decision::Proceed(Start::Own(adopted(&[])))
-        );
+        assert_eq!(with(&prepared(1, Some((7, 70))), &old), Decision::Proceed(Start::Own(adopted(&[]))));
     }
 }

@@ -54,11 +54,7 @@ impl Feeds {
         peers: usize,
         read: impl Fn(u64, Visit) -> Result<(), Fault> + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            read: Arc::new(read),
-            feeds: VecDeque::new(),
-            feeds_max: peers,
-        }
+        Self { read: Arc::new(read), feeds: VecDeque::new(), feeds_max: peers }
     }
 
     /// Returns a batch of the entries after `index`, or `None` while it is being read. It is empty at the end
@@ -96,11 +92,7 @@ impl Feeds {
                 warn!(error = %fault, "cannot read the entries that another member lacks");
             }
         }));
-        Some(Feed {
-            after: index,
-            batch: None,
-            later,
-        })
+        Some(Feed { after: index, batch: None, later })
     }
 }
 
@@ -124,9 +116,7 @@ impl Feed {
 /// Sends the requests after `index`, until the receiver is dropped. It blocks.
 fn send_batches(read: &Read, index: u64, sender: &Sender<Batch>) -> Result<(), Fault> {
     let send = |batch| {
-        sender
-            .blocking_send(batch)
-            .map_err(|_| unusable(Path::new("wal"), "no member needs its entries"))
+        sender.blocking_send(batch).map_err(|_| unusable(Path::new("wal"), "no member needs its entries"))
     };
     let (mut batch, mut bytes, mut has_ended) = (Batch::new(), 0, false);
     read(index, &mut |position, payload| {
@@ -168,10 +158,7 @@ mod tests {
     async fn indexes_after(feeds: &mut Feeds, index: u64) -> Vec<u64> {
         loop {
             if let Some(batch) = feeds.batch_after(index) {
-                return batch
-                    .into_iter()
-                    .map(|entry| decode(entry).unwrap().0.index)
-                    .collect();
+                return batch.into_iter().map(|entry| decode(entry).unwrap().0.index).collect();
             }
             tokio::task::yield_now().await;
         }
@@ -179,10 +166,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_log_is_read_once_for_each_peer_however_often_it_asks() {
-        let (reads, gate) = (
-            Arc::new(AtomicUsize::new(0)),
-            Arc::new(tokio::sync::Mutex::new(())),
-        );
+        let (reads, gate) = (Arc::new(AtomicUsize::new(0)), Arc::new(tokio::sync::Mutex::new(())));
         let closed = Arc::clone(&gate).lock_owned().await;
         let counted = Arc::clone(&reads);
         let mut feeds = Feeds::new(2, move |after, visit| {

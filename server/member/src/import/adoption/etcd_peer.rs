@@ -40,9 +40,7 @@ impl Member {
 /// Sends `GET /members` on a new `connection`.
 pub(crate) async fn members(connection: (Reader, Writer)) -> io::Result<Cluster> {
     let (headers, members) = get(connection, "/members", String::new()).await?;
-    let id = headers
-        .get("x-etcd-cluster-id")
-        .and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
+    let id = headers.get("x-etcd-cluster-id").and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
     let id = id.ok_or_else(|| io::Error::other("the response names no cluster"))?;
     Ok(Cluster { id, members })
 }
@@ -55,22 +53,16 @@ pub async fn get<T: DeserializeOwned>(
     body: String,
 ) -> io::Result<(HeaderMap, T)> {
     let stream = TokioIo::new(tokio::io::join(reader, writer));
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
-        .await
-        .map_err(io::Error::other)?;
-    let request = Request::get(path)
-        .header(header::HOST, "etcd")
-        .body(Full::new(Bytes::from(body)));
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
+    let request = Request::get(path).header(header::HOST, "etcd").body(Full::new(Bytes::from(body)));
     let receiving = async {
         let response = sender.send_request(request.map_err(io::Error::other)?).await;
         let (head, body) = response.map_err(io::Error::other)?.into_parts();
         if !head.status.is_success() {
             return Err(io::Error::other(head.status.to_string()));
         }
-        let body = Limited::new(body, RESPONSE_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(io::Error::other)?;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(io::Error::other)?;
         Ok((head.headers, serde_json::from_slice(&body.to_bytes())?))
     };
     tokio::select! {

@@ -30,15 +30,10 @@ pub(super) async fn refuse_live_cluster(
     // A connection, a TLS handshake, a hello and a request take up to six round trips.
     let timeout = Duration::from_secs(1) + 4 * config.cluster.election_timeout;
     let runs = async |member: &MemberRecord| {
-        let responds = async |url: &String| {
-            responds_at(transport, url, summary.cluster_id, timeout)
-                .await
-                .is_ok()
-        };
+        let responds =
+            async |url: &String| responds_at(transport, url, summary.cluster_id, timeout).await.is_ok();
         member.id == summary.member_id
-            || join_all(member.peer_urls.iter().map(responds))
-                .await
-                .contains(&true)
+            || join_all(member.peer_urls.iter().map(responds)).await.contains(&true)
     };
     let members = source.members.list();
     let voters = members.iter().filter(|member| !member.is_learner);
@@ -73,9 +68,7 @@ pub async fn responds_at(
     let kelson = async {
         match exchange::ask(transport, url, None).await {
             Ok(reply) => Ok(reply.cluster_id == cluster_id),
-            Err(error) => OlderPeer::of(&error)
-                .map(|older| older.cluster_id == cluster_id)
-                .ok_or(error),
+            Err(error) => OlderPeer::of(&error).map(|older| older.cluster_id == cluster_id).ok_or(error),
         }
     };
     let etcd =

@@ -26,17 +26,13 @@ pub(super) fn take(
 ) -> Result<Replay, Fault> {
     let (shadow, summary) = (ShadowDir::new(path), source.summary());
     let refuse = |why: &str| unusable(path, why);
-    let _lock = shadow
-        .try_lock()?
-        .ok_or_else(|| refuse("a shadow is still running there"))?;
+    let _lock = shadow.try_lock()?.ok_or_else(|| refuse("a shadow is still running there"))?;
     let state = shadow.read()?.ok_or_else(|| refuse("it holds no copy"))?;
     if let Some(why) = state.objection((summary.cluster_id, summary.member_id)) {
         return Err(refuse(&why));
     }
     if state.is_in_doubt {
-        return Err(refuse(
-            "it has met a request that etcd may or may not have executed",
-        ));
+        return Err(refuse("it has met a request that etcd may or may not have executed"));
     }
     let is_sealed = state.seal == Some(shadow.seal()?);
     // The next entries may not be committed, so no shadow could continue from this store.
@@ -49,19 +45,14 @@ pub(super) fn take(
 
     let (start, saved) = (replay.index(), summary.applied.index);
     let foreign = || refuse("it is not a copy of this member's log");
-    let anchor = state
-        .anchor
-        .filter(|anchor| anchor.index <= start && start <= summary.end.index);
+    let anchor = state.anchor.filter(|anchor| anchor.index <= start && start <= summary.end.index);
     let anchor = anchor.ok_or_else(foreign)?;
     if start >= saved {
         check(source, &replay, path)?;
     }
     source.for_each_after(anchor.index.saturating_sub(1), |position, payload| {
         if position.index <= start {
-            return anchor
-                .admits(position, &payload)
-                .then_some(())
-                .ok_or_else(foreign);
+            return anchor.admits(position, &payload).then_some(()).ok_or_else(foreign);
         }
         if position.index > last {
             return Ok(());
@@ -78,9 +69,7 @@ pub(super) fn take(
         return Err(refuse("the WAL lacks the entries that follow it"));
     }
     if replay.reader.leases().iter().any(|(_, ttl)| *ttl < lease_ttl_min) {
-        return Err(refuse(
-            "it has a lease that is shorter than --election-timeout allows",
-        ));
+        return Err(refuse("it has a lease that is shorter than --election-timeout allows"));
     }
     replay.update_digest()?;
     Ok(replay)
@@ -92,12 +81,7 @@ fn check(source: &Source, replay: &Replay, path: &Path) -> Result<(), Fault> {
     let (database, reader) = (&source.database, &replay.reader);
     let (header, (revision, newest)) = (database.header(), database.newest()?);
     let is_level = replay.index() == header.consistent_index;
-    let differs = |what: &str| {
-        Err(unusable(
-            path,
-            format!("it differs from etcd's database in {what}"),
-        ))
-    };
+    let differs = |what: &str| Err(unusable(path, format!("it differs from etcd's database in {what}")));
     if reader.revision() < revision || is_level && reader.revision() != revision {
         return differs("its revision");
     }
@@ -114,11 +98,7 @@ fn check(source: &Source, replay: &Replay, path: &Path) -> Result<(), Fault> {
     if is_level && header.term.is_some() {
         let mut leases: Vec<i64> = reader.leases().into_iter().map(|(id, _)| id).collect();
         leases.sort_unstable();
-        if !database
-            .leases()?
-            .keys()
-            .all(|id| leases.binary_search(id).is_ok())
-        {
+        if !database.leases()?.keys().all(|id| leases.binary_search(id).is_ok()) {
             return differs("its leases");
         }
         if reader.compacted() != header.compacted {

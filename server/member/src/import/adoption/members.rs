@@ -54,9 +54,7 @@ impl Members {
     /// Decodes the JSON of each member; `None` if one is invalid or repeated.
     pub(super) fn of(members: &[Vec<u8>], removed: &[u64]) -> Option<Self> {
         let decode = |json: &Vec<u8>| member_of(&serde_json::from_slice(json).ok()?, None);
-        let current = members
-            .iter()
-            .map(|json| decode(json).map(|member| (member.id, member)));
+        let current = members.iter().map(|json| decode(json).map(|member| (member.id, member)));
         let current: BTreeMap<_, _> = current.collect::<Option<_>>()?;
         let removed = removed.iter().copied().collect();
         (current.len() == members.len()).then_some(Self { current, removed })
@@ -65,19 +63,13 @@ impl Members {
     /// Decodes the members in the JSON of a v2 store. Also returns whether clients have keys in it.
     pub(super) fn of_v2_store(json: &[u8]) -> Option<(Self, bool)> {
         let roots = serde_json::from_slice::<V2Store>(json).ok()?.root.children?;
-        let directory = |name: &str| {
-            roots.cluster["Children"][name]["Children"]
-                .as_object()
-                .into_iter()
-                .flatten()
-        };
+        let directory =
+            |name: &str| roots.cluster["Children"][name]["Children"].as_object().into_iter().flatten();
         let mut members = Self::default();
         for (id, node) in directory("members") {
             let id = u64::from_str_radix(id, 16).ok()?;
             let attributes = node["Children"]["raftAttributes"]["Value"].as_str()?;
-            members
-                .current
-                .insert(id, member_of(&serde_json::from_str(attributes).ok()?, Some(id))?);
+            members.current.insert(id, member_of(&serde_json::from_str(attributes).ok()?, Some(id))?);
         }
         for (id, _) in directory("removed_members") {
             members.removed.insert(u64::from_str_radix(id, 16).ok()?);
@@ -92,8 +84,7 @@ impl Members {
         let json = match change {
             Payload::AddMember(json) | Payload::UpdateMember(json) => serde_json::from_slice(json).ok()?,
             Payload::RemoveMember(id) => {
-                self.removed
-                    .extend(self.current.remove(id).map(|member| member.id));
+                self.removed.extend(self.current.remove(id).map(|member| member.id));
                 return Some(());
             }
             Payload::Request(_) => return Some(()),
@@ -102,10 +93,8 @@ impl Members {
         let mut others = self.current.values().filter(|member| member.id != new.id);
         let is_taken = others.any(|member| member.peer_urls.iter().any(|url| new.peer_urls.contains(url)));
         let has_learner = self.current.values().any(|member| member.is_learner);
-        let (is_update, is_promotion) = (
-            matches!(change, Payload::UpdateMember(_)),
-            json["isPromote"] == true,
-        );
+        let (is_update, is_promotion) =
+            (matches!(change, Payload::UpdateMember(_)), json["isPromote"] == true);
         let is_barred = is_taken || self.removed.contains(&new.id) || new.is_learner && has_learner;
         match self.current.get_mut(&new.id) {
             Some(member) if is_promotion => member.is_learner = false,
@@ -126,9 +115,7 @@ impl Members {
             Payload::RemoveMember(id) => return self.removed.contains(id),
             Payload::Request(_) => return false,
         };
-        let new = serde_json::from_slice(json)
-            .ok()
-            .and_then(|json| member_of(&json, None));
+        let new = serde_json::from_slice(json).ok().and_then(|json| member_of(&json, None));
         new.is_some_and(|new| match self.current.get(&new.id) {
             Some(member) if is_update => member.peer_urls == new.peer_urls,
             Some(member) => new.is_learner || !member.is_learner,
@@ -166,9 +153,7 @@ fn member_of(member: &Value, id: Option<u64>) -> Option<MemberRecord> {
     let urls = member["peerURLs"].as_array().into_iter().flatten();
     Some(MemberRecord {
         id: id.or_else(|| member["id"].as_u64()).filter(|id| *id != 0)?,
-        peer_urls: urls
-            .map(|url| url.as_str().map(str::to_owned))
-            .collect::<Option<_>>()?,
+        peer_urls: urls.map(|url| url.as_str().map(str::to_owned)).collect::<Option<_>>()?,
         is_learner: member["isLearner"] == true,
         ..MemberRecord::default()
     })
@@ -190,12 +175,7 @@ mod tests {
             |id| Payload::AddMember(format!(r#"{{"id":{id},"peerURLs":null,"isPromote":true}}"#).into());
         let mut members = Members::default();
         let learner = r#","isLearner":true"#;
-        for change in [
-            add(1, 1, ""),
-            add(2, 2, ""),
-            Payload::RemoveMember(2),
-            add(3, 3, learner),
-        ] {
+        for change in [add(1, 1, ""), add(2, 2, ""), Payload::RemoveMember(2), add(3, 3, learner)] {
             members.apply(&change).unwrap();
         }
         let before = members.clone();

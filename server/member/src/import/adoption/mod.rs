@@ -132,10 +132,7 @@ pub fn check_paths(config: &Config) -> Result<(), Fault> {
 fn check_wal_dir(database: &Path, inside: &Path, wal: &Path) -> Result<(), Fault> {
     if inside.canonicalize().ok() != wal.canonicalize().ok() && source::is_restored(database, inside) {
         let remedy = data_dir::misplaced_log_remedy(inside, wal);
-        return Err(unusable(
-            wal,
-            format!("this is not the log of the restored database: {remedy}"),
-        ));
+        return Err(unusable(wal, format!("this is not the log of the restored database: {remedy}")));
     }
     if data_dir::has_log(wal).map_err(|what| unusable(wal, what))? {
         let what = "it has Kelson's log, which does not belong to etcd's database in the data directory; move its \

@@ -53,9 +53,9 @@ impl Source {
         })?;
         let source = Self::read(disk, database_path, wal_path, false)?;
         source.wal.for_each_in_tail(|position, payload| match payload {
-            Payload::Request(request) => request_of(request)
-                .map(drop)
-                .map_err(|what| source.refusal(position.index, &what)),
+            Payload::Request(request) => {
+                request_of(request).map(drop).map_err(|what| source.refusal(position.index, &what))
+            }
             _ => Ok(()),
         })?;
         Ok(source)
@@ -83,19 +83,9 @@ impl Source {
                 snap = Snap::newest(&*disk, directory, committed)?;
             }
             let snap_index = snap.as_ref().map_or(0, |snap| snap.index);
-            let first = if is_before_3_6(header) {
-                snap_index
-            } else {
-                u64::MAX
-            };
-            let wal = Wal::open_from(
-                disk.clone(),
-                wal_path,
-                header.consistent_index,
-                header.term,
-                first,
-                is_live,
-            )?;
+            let first = if is_before_3_6(header) { snap_index } else { u64::MAX };
+            let wal =
+                Wal::open_from(disk.clone(), wal_path, header.consistent_index, header.term, first, is_live)?;
             committed = wal.summary().committed;
             if snap_index <= committed {
                 break wal;
@@ -126,12 +116,7 @@ impl Source {
     /// Returns the members at the end of the log, and whether there are v2 keys.
     fn find_members(&self, snap: Option<Snap>, database_path: &Path) -> Result<(Members, bool), Fault> {
         let (header, summary) = (self.database.header(), self.summary());
-        let invalid = || {
-            unusable(
-                database_path,
-                format!("the list of members is invalid; {USE_A_SNAPSHOT}"),
-            )
-        };
+        let invalid = || unusable(database_path, format!("the list of members is invalid; {USE_A_SNAPSHOT}"));
         if summary.is_restored {
             return Ok((Members::of(&summary.founders, &[]).ok_or_else(invalid)?, false));
         }
@@ -139,10 +124,7 @@ impl Source {
         let is_stored = |change| stored.as_ref().is_some_and(|stored| stored.reflect(change));
         let unsaved = |index| Err(self.refusal(index, "changes the membership"));
         if !self.is_before_3_6() {
-            let mut tail = summary
-                .changes
-                .iter()
-                .filter(|(index, _)| *index > summary.applied.index);
+            let mut tail = summary.changes.iter().filter(|(index, _)| *index > summary.applied.index);
             if let Some((index, _)) = tail.find(|(_, change)| !is_stored(change)) {
                 return unsaved(*index);
             }

@@ -37,11 +37,7 @@ impl Swap {
     /// Computes the paths. Nothing is created.
     pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
         let staging = Staging::new(data_dir, wal_dir, "adopting")?;
-        Ok(Self {
-            member: staging.data_dir.join("member"),
-            kept: staging.data_dir.join(KEPT),
-            staging,
-        })
+        Ok(Self { member: staging.data_dir.join("member"), kept: staging.data_dir.join(KEPT), staging })
     }
 
     /// Finishes an adoption that was interrupted after its commit point.
@@ -58,9 +54,8 @@ impl Swap {
 
     /// Refuses a `member` that cannot be renamed, or whose rename would move data to another disk unasked.
     pub(crate) fn check_paths(&self) -> Result<(), Fault> {
-        if let Some(link) = [&self.member, &self.member.join("wal")]
-            .into_iter()
-            .find(|path| path.is_symlink())
+        if let Some(link) =
+            [&self.member, &self.member.join("wal")].into_iter().find(|path| path.is_symlink())
         {
             let what = "a symbolic link here would be set aside with etcd's files; remove it, and name the real \
                         place with --data-dir or --wal-dir";
@@ -94,13 +89,9 @@ impl Swap {
     fn rename_earlier(&self) -> Result<(), Fault> {
         let kept: Vec<_> = self.kept_wal().into_iter().chain([self.kept.clone()]).collect();
         let numbered = |path: &Path, number: u64| path.with_extension(format!("etcd.{number}"));
-        let is_free = |number: &u64| {
-            kept.iter()
-                .all(|path| numbered(path, *number).symlink_metadata().is_err())
-        };
-        let number = (1..)
-            .find(is_free)
-            .expect("a directory has finitely many entries");
+        let is_free =
+            |number: &u64| kept.iter().all(|path| numbered(path, *number).symlink_metadata().is_err());
+        let number = (1..).find(is_free).expect("a directory has finitely many entries");
         for path in &kept {
             if exists(path)? {
                 let renamed = numbered(path, number);

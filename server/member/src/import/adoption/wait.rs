@@ -132,15 +132,11 @@ impl Participant<'_> {
     async fn run(&self, on_wait: OnWait<'_>) -> Result<(), Fault> {
         let members = self.conversion.source.members.list();
         let own_id = self.reply.lock().member_id;
-        let voters = members
-            .iter()
-            .filter(|member| !member.is_learner && member.id != own_id);
+        let voters = members.iter().filter(|member| !member.is_learner && member.id != own_id);
         let (mut awaited, mut since, mut next_log) = (Vec::new(), Instant::now(), Instant::now());
         let mut have_waited = BTreeSet::new();
         let start = loop {
-            let replies = voters
-                .clone()
-                .map(|member| async { (member.id, self.ask(member, None).await) });
+            let replies = voters.clone().map(|member| async { (member.id, self.ask(member, None).await) });
             let replies = join_all(replies).await;
             let own = self.reply.lock().clone();
             let decision = decide(&own, &replies, &have_waited);
@@ -162,16 +158,10 @@ impl Participant<'_> {
             };
             if !self.conversion.source.database.header().auth.is_enabled() {
                 let urls = |id: u64| {
-                    members
-                        .iter()
-                        .find(|member| member.id == id)
-                        .map(|member| member.peer_urls.join(","))
+                    members.iter().find(|member| member.id == id).map(|member| member.peer_urls.join(","))
                 };
                 on_wait(
-                    reasons
-                        .iter()
-                        .filter_map(|(id, reason)| Some((urls(*id)?, reason.clone())))
-                        .collect(),
+                    reasons.iter().filter_map(|(id, reason)| Some((urls(*id)?, reason.clone()))).collect(),
                 );
             }
             let ids: Vec<u64> = reasons.iter().map(|(id, _)| *id).collect();

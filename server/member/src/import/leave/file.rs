@@ -18,12 +18,7 @@ pub(super) fn check(
     store: &StoreReader,
     data_dir: &Path,
 ) -> Result<Origin, Fault> {
-    let Some(origin) = file
-        .header()
-        .origin
-        .clone()
-        .filter(|origin| !origin.members.is_empty())
-    else {
+    let Some(origin) = file.header().origin.clone().filter(|origin| !origin.members.is_empty()) else {
         let what =
             "the snapshot does not name its members; write it with `kelson snapshot export` of this release";
         return Err(unusable(data_dir, what));
@@ -56,10 +51,7 @@ fn continues(file: &Database, store: &StoreReader) -> Result<bool, Fault> {
         return Ok(false);
     }
     let mut changes = file.changes();
-    while let Some(change) = changes
-        .next_change()?
-        .filter(|change| change.revision.main <= revision)
-    {
+    while let Some(change) = changes.next_change()?.filter(|change| change.revision.main <= revision) {
         let is_shared = match store.record(change.revision)? {
             Some(record) => record == change.encoded,
             // The two may have deleted different amounts of the compacted history so far.

@@ -75,28 +75,14 @@ pub fn kept_copy(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<(Path
 
 /// Returns the ids of the etcd member at `files`; `None` if they cannot be read.
 pub(super) fn etcd_identity(files: &Staging) -> Option<Identity> {
-    let Summary {
-        member_id,
-        cluster_id,
-        ..
-    } = etcd_summary(files).ok()?;
-    Some(Identity {
-        member_id,
-        cluster_id,
-    })
+    let Summary { member_id, cluster_id, .. } = etcd_summary(files).ok()?;
+    Some(Identity { member_id, cluster_id })
 }
 
 fn etcd_summary(files: &Staging) -> Result<Summary, Fault> {
     let disk = Arc::new(ReadOnlyDisk::new());
     let database = Database::open(&*disk, &files.database())?;
     let header = database.header();
-    let wal = Wal::open_from(
-        disk,
-        &files.wal,
-        header.consistent_index,
-        header.term,
-        u64::MAX,
-        false,
-    )?;
+    let wal = Wal::open_from(disk, &files.wal, header.consistent_index, header.term, u64::MAX, false)?;
     Ok(wal.summary().clone())
 }

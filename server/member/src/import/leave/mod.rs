@@ -101,10 +101,7 @@ impl Leave {
         let staging = Staging::new(data_dir, wal_dir, LEAVING)?;
         let restoring = staging.with_suffix(RESTORING).member;
         if exchange::is_unfinished(&restoring) {
-            return Err(unusable(
-                &restoring,
-                "a restore is running or was interrupted; finish it first",
-            ));
+            return Err(unusable(&restoring, "a restore is running or was interrupted; finish it first"));
         }
         if !staging.data_dir.is_dir() {
             return Err(unusable(data_dir, "there is no such directory"));
@@ -163,10 +160,7 @@ impl Leave {
         }
         let kept = left.as_ref().map(|left| left.kept.clone());
         let kept = kept.unwrap_or_else(|| self.exchange.free_suffix(KELSONS));
-        let identity = Identity {
-            member_id,
-            cluster_id,
-        };
+        let identity = Identity { member_id, cluster_id };
         self.exchange.begin(&options.command)?;
         let staged = seed::stage(&self.exchange.staging, data, &origin, identity, kept.clone())?;
         drop(rescued);
@@ -183,10 +177,7 @@ impl Leave {
             // etcd may have voted with these files, and must not forget that.
             Some(left) if left.cluster_id == staged.cluster_id => return Ok(self.converted(left)),
             Some(_) => self.exchange.commit(Moves::default())?,
-            None => self.exchange.commit(Moves {
-                keep_as: Some(kept),
-                take_from: None,
-            })?,
+            None => self.exchange.commit(Moves { keep_as: Some(kept), take_from: None })?,
         }
         Ok(outcome)
     }
@@ -227,10 +218,8 @@ impl Leave {
     /// Whether the member has logged nothing since its adoption, and still has etcd's files.
     fn can_put_back(&self, rescued: &Rescued) -> Result<bool, Fault> {
         let adopted = adopted(&self.exchange.own.data_dir)?;
-        Ok(
-            adopted.is_some_and(|adopted| rescued.store.applied() <= Some(adopted.end))
-                && self.check_kept().is_ok(),
-        )
+        Ok(adopted.is_some_and(|adopted| rescued.store.applied() <= Some(adopted.end))
+            && self.check_kept().is_ok())
     }
 
     /// Returns the cluster id and the member id in `rescued`, unless it is empty.
@@ -248,10 +237,7 @@ impl Leave {
             return Ok(Outcome::PutBack {
                 identity: left::etcd_identity(own),
                 kept: Some(kept),
-                loss: Some(Loss {
-                    etcd: revision_of(own),
-                    kelson: None,
-                }),
+                loss: Some(Loss { etcd: revision_of(own), kelson: None }),
             });
         }
         if self.is_etcds()? {
@@ -271,13 +257,9 @@ impl Leave {
         let rescued = open(own, identity, options.keys).ok();
         let state = rescued.map(|member| (member.store.applied(), member.store.reader().revision()));
         let end = adopted(&own.data_dir).unwrap_or_default();
-        let is_unused = state
-            .zip(end)
-            .is_some_and(|((applied, _), adopted)| applied <= Some(adopted.end));
-        let loss = Loss {
-            etcd: revision_of(&own.with_suffix(ETCDS)),
-            kelson: state.map(|(_, revision)| revision),
-        };
+        let is_unused = state.zip(end).is_some_and(|((applied, _), adopted)| applied <= Some(adopted.end));
+        let loss =
+            Loss { etcd: revision_of(&own.with_suffix(ETCDS)), kelson: state.map(|(_, revision)| revision) };
         self.put_back(if is_unused { None } else { Some(loss) }, options)
     }
 
@@ -300,9 +282,7 @@ impl Leave {
         let Self { exchange } = self;
         let identity = left::etcd_identity(&exchange.own.with_suffix(ETCDS));
         let keep_as = exchange.has_files()?.then(|| exchange.free_suffix(KELSONS));
-        let kept = keep_as
-            .as_ref()
-            .map(|suffix| exchange.own.with_suffix(suffix).member);
+        let kept = keep_as.as_ref().map(|suffix| exchange.own.with_suffix(suffix).member);
         exchange.begin(&options.command)?;
         let take_from = Some(ETCDS.to_owned());
         exchange.commit(Moves { keep_as, take_from })?;
@@ -316,12 +296,7 @@ impl Leave {
 
     /// Returns the member's ids, unless its files say that its data cannot be trusted.
     fn check_member(&self) -> Result<Identity, Fault> {
-        let Staging {
-            data_dir,
-            member,
-            wal,
-            ..
-        } = &self.exchange.own;
+        let Staging { data_dir, member, wal, .. } = &self.exchange.own;
         let refuse = |what: String| unusable(data_dir, what);
         let identity = data_dir::identity_in(data_dir).map_err(refuse)?;
         let identity = identity.ok_or_else(|| refuse("it holds no member; check --data-dir".to_owned()))?;
@@ -340,9 +315,7 @@ impl Leave {
             return Err(refuse(format!("the member has lost its data; {LEAVE_IT_OUT}")));
         }
         if let Some(why) = offline::refusal(disk, data_dir)? {
-            return Err(refuse(format!(
-                "a peer has refused this directory ({why}); {LEAVE_IT_OUT}"
-            )));
+            return Err(refuse(format!("a peer has refused this directory ({why}); {LEAVE_IT_OUT}")));
         }
         data_dir::check_wal_id(member, wal).map_err(refuse)?;
         Ok(identity)
@@ -356,11 +329,7 @@ impl Leave {
                 "no adoption has kept etcd's database here; leave without --undo to keep the current data";
             return Err(unusable(&kept.member, what));
         }
-        let is_log = |path: &PathBuf| {
-            path.file_name()
-                .and_then(|name| name.to_str())
-                .is_some_and(is_segment)
-        };
+        let is_log = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()).is_some_and(is_segment);
         if !entries(&kept.wal)?.iter().any(is_log) {
             return Err(unusable(
                 &kept.wal,
@@ -378,12 +347,8 @@ pub(crate) fn refuse_unfinished(data_dir: &Path) -> Result<(), Fault> {
     if !exchange::is_unfinished(&staged) {
         return Ok(());
     }
-    let command = exchange::saved_command(&staged).unwrap_or_else(|| {
-        format!(
-            "kelson leave --data-dir {}",
-            shell_word(&data_dir.to_string_lossy())
-        )
-    });
+    let command = exchange::saved_command(&staged)
+        .unwrap_or_else(|| format!("kelson leave --data-dir {}", shell_word(&data_dir.to_string_lossy())));
     let what = format!("a leave is running or was interrupted; run `{command}` again");
     Err(unusable(&staged, what))
 }

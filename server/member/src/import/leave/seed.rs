@@ -66,10 +66,9 @@ pub(super) fn stage(
 fn write_database(path: &Path, data: Data<'_>, seed: &Seed) -> Result<u128, Fault> {
     let mut file = SnapshotFile::create(path)?;
     let write = |output: &mut dyn Write| match data {
-        Data::Own(export) => export
-            .for_seed(seed.clone())
-            .measure(&mut |_| Ok(()))?
-            .write_without_digest(output),
+        Data::Own(export) => {
+            export.for_seed(seed.clone()).measure(&mut |_| Ok(()))?.write_without_digest(output)
+        }
         Data::File(source) => seed.write_without_digest(source, output),
     };
     let written = write_behind(&mut file, write).unwrap_or_else(|error| Err(error.into()));
@@ -82,11 +81,7 @@ fn write_database(path: &Path, data: Data<'_>, seed: &Seed) -> Result<u128, Faul
 
 fn write_file(directory: &Path, (name, content): (String, Vec<u8>)) -> Result<(), Fault> {
     let path = directory.join(name);
-    let file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path);
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
     file.and_then(|mut file| file.write_all(&content).and_then(|()| file.sync_all()))
         .map_err(|error| Fault::io("write", &path, error))?;
     sync_directory(directory)
@@ -96,20 +91,9 @@ fn write_file(directory: &Path, (name, content): (String, Vec<u8>)) -> Result<()
 /// and the names and client URLs that each member publishes again, so that members with equal data agree.
 fn cluster_id(content: u128, origin: &Origin, old_id: u64) -> u64 {
     let members = origin.members.iter();
-    let members: Vec<_> = members
-        .map(|member| (member.id, &member.peer_urls, member.is_learner))
-        .collect();
-    let all = json!([
-        format!("{content:x}"),
-        members,
-        origin.removed_members,
-        old_id,
-        origin.history_id
-    ]);
-    let first = digest(&SHA256, all.to_string().as_bytes())
-        .as_ref()
-        .first_chunk()
-        .copied();
+    let members: Vec<_> = members.map(|member| (member.id, &member.peer_urls, member.is_learner)).collect();
+    let all = json!([format!("{content:x}"), members, origin.removed_members, old_id, origin.history_id]);
+    let first = digest(&SHA256, all.to_string().as_bytes()).as_ref().first_chunk().copied();
     u64::from_be_bytes(first.expect("SHA-256 has 32 bytes")).max(1)
 }
 
@@ -135,14 +119,8 @@ fn v2_store(origin: &Origin) -> Value {
     };
     for member in &origin.members {
         let attributes = json!({ "name": member.name, "clientURLs": member.client_urls });
-        put(
-            format!("0/members/{:x}/attributes", member.id),
-            attributes.to_string(),
-        );
-        put(
-            format!("0/members/{:x}/raftAttributes", member.id),
-            raft_attributes(member).to_string(),
-        );
+        put(format!("0/members/{:x}/attributes", member.id), attributes.to_string());
+        put(format!("0/members/{:x}/raftAttributes", member.id), raft_attributes(member).to_string());
     }
     for id in &origin.removed_members {
         put(format!("0/removed_members/{id:x}"), String::new());

@@ -103,11 +103,7 @@ impl World {
             Command::LeaseRevoke { id, expiry_term } => self.revoke(*id, *expiry_term),
             other => panic!("not a lease command: {other:?}"),
         };
-        Outcome {
-            revision: 1,
-            term: self.term,
-            result,
-        }
+        Outcome { revision: 1, term: self.term, result }
     }
 
     fn grant(&mut self, id: i64, ttl: i64) -> Result<Applied, Rejected> {
@@ -115,12 +111,7 @@ impl World {
             return Err(Rejected::LeaseExists);
         }
         self.leases.insert(id, ttl);
-        self.lives.push(Life {
-            id,
-            ttl,
-            granted: Instant::now(),
-            ended: None,
-        });
+        self.lives.push(Life { id, ttl, granted: Instant::now(), ended: None });
         self.report(LeaseChange::Granted { id, ttl });
         Ok(Applied::LeaseGrant { id, ttl })
     }
@@ -222,11 +213,7 @@ impl Cluster {
             keepers.push(keeper);
             tasks.spawn(task);
         }
-        let cluster = Self {
-            world,
-            keepers,
-            _tasks: tasks,
-        };
+        let cluster = Self { world, keepers, _tasks: tasks };
         cluster.elect(1);
         cluster
     }

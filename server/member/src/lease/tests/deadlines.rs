@@ -25,11 +25,7 @@ fn leading(leases: &[(i64, i64)]) -> (Expiry, Instant) {
 fn new_leader_gives_full_ttl_and_an_election_timeout() {
     let (mut expiry, now) = leading(&[(7, 5), (-3, 2)]);
     assert_eq!(expiry.next_due(), Some(now + seconds(3)));
-    assert!(
-        expiry
-            .due(now + Duration::from_millis(2999), 10, |_| false)
-            .is_empty()
-    );
+    assert!(expiry.due(now + Duration::from_millis(2999), 10, |_| false).is_empty());
     assert_eq!(expiry.due(now + seconds(3), 10, |_| false), [-3]);
     assert_eq!(expiry.due(now + seconds(60), 10, |_| false), [7]);
 }
@@ -80,10 +76,7 @@ fn undecided_expiry_is_proposed_again_and_never_renewed() {
     let (mut expiry, now) = leading(&[]);
     expiry.granted(1, 5, now);
     assert_eq!(expiry.due(now + seconds(5), 10, |_| false), [1]);
-    assert!(
-        expiry.due(now + seconds(6), 10, |_| false).is_empty(),
-        "one proposal at a time"
-    );
+    assert!(expiry.due(now + seconds(6), 10, |_| false).is_empty(), "one proposal at a time");
     expiry.undecided(1, 1, now + seconds(6));
     assert_eq!(expiry.renew(1, 5, now + seconds(6)), Renewal::Ending);
     assert_eq!(expiry.due(now + seconds(7), 10, |_| false), [1]);

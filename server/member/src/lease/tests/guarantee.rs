@@ -103,19 +103,9 @@ fn check(cluster: &Cluster, seen: &BTreeMap<i64, (Instant, Instant)>, elected: I
         let ttl = Duration::from_secs(life.ttl as u64);
         let (good, any) = seen[&life.id];
         let ended = life.ended.expect("every lease ends");
-        assert!(
-            ended >= good + ttl,
-            "lease {} ended {:?} early",
-            life.id,
-            good + ttl - ended
-        );
+        assert!(ended >= good + ttl, "lease {} ended {:?} early", life.id, good + ttl - ended);
         let latest = any.max(elected + ELECTION_TIMEOUT) + ttl + slack;
-        assert!(
-            ended <= latest,
-            "lease {} ended {:?} late",
-            life.id,
-            ended - latest
-        );
+        assert!(ended <= latest, "lease {} ended {:?} late", life.id, ended - latest);
     }
 }
 

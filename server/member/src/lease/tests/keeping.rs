@@ -16,11 +16,7 @@ async fn keep_alive(cluster: &Cluster, member: usize, id: i64) -> Result<i64, Le
 
 async fn left(cluster: &Cluster, member: usize, id: i64) -> (i64, i64) {
     let answer = cluster.keepers[member - 1].time_to_live(id, false).await;
-    let TimeToLiveAnswer {
-        ttl_left,
-        granted_ttl,
-        ..
-    } = answer.expect("a leader answers");
+    let TimeToLiveAnswer { ttl_left, granted_ttl, .. } = answer.expect("a leader answers");
     (ttl_left, granted_ttl)
 }
 
@@ -183,10 +179,7 @@ async fn leader_without_quorum_is_not_primary() {
     cluster.grant(1, 60);
     cluster.elect_secretly(0, 1);
     let answer = keep_alive(&cluster, 1, 1).await;
-    assert!(
-        matches!(answer, Err(LeaseError::NotPrimary | LeaseError::Timeout)),
-        "{answer:?}"
-    );
+    assert!(matches!(answer, Err(LeaseError::NotPrimary | LeaseError::Timeout)), "{answer:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -345,10 +338,7 @@ async fn each_change_of_the_leader_adds_at_most_a_step_and_2_s_to_a_lease_that_n
     sleep(200 * SECOND).await;
     let life = cluster.lives()[0];
     let lasted = life.ended.expect("it ended") - life.granted;
-    assert!(
-        (200 * SECOND..(200 + 4 * 7) * SECOND).contains(&lasted),
-        "{lasted:?}"
-    );
+    assert!((200 * SECOND..(200 + 4 * 7) * SECOND).contains(&lasted), "{lasted:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -399,9 +389,6 @@ async fn a_freeze_of_all_members_does_not_count_against_a_lease_but_a_short_stal
         sleep(30 * SECOND).await;
         let life = cluster.lives()[0];
         let lasted = life.ended.expect("it ended") - life.granted;
-        assert!(
-            (expected * SECOND..(expected + 1) * SECOND).contains(&lasted),
-            "{lasted:?}"
-        );
+        assert!((expected * SECOND..(expected + 1) * SECOND).contains(&lasted), "{lasted:?}");
     }
 }

@@ -85,10 +85,7 @@ impl<'a> Intervals<'a> {
     fn add_delete(&mut self, delete: &'a DeleteRange) {
         let single = delete.range_end.is_empty();
         let key = if single { &delete.key } else { &delete.range_end };
-        let end = End {
-            key,
-            inclusive: single,
-        };
+        let end = End { key, inclusive: single };
         self.add(&delete.key, end);
     }
 
@@ -118,10 +115,7 @@ impl<'a> Intervals<'a> {
 
     fn contain(&self, key: &[u8]) -> bool {
         let below = (Bound::Unbounded, Bound::Included(key));
-        self.0
-            .range::<[u8], _>(below)
-            .next_back()
-            .is_some_and(|(_, end)| end.is_after(key))
+        self.0.range::<[u8], _>(below).next_back().is_some_and(|(_, end)| end.is_after(key))
     }
 }
 

@@ -18,12 +18,7 @@ pub fn range_reply(header: pb::ResponseHeader, result: RangeResult) -> pb::Range
 }
 
 fn range_with(header: Header, result: RangeResult) -> pb::RangeResponse {
-    pb::RangeResponse {
-        header,
-        kvs: result.kvs,
-        more: result.more,
-        count: result.count.cast_signed(),
-    }
+    pb::RangeResponse { header, kvs: result.kvs, more: result.more, count: result.count.cast_signed() }
 }
 
 /// The answer of a write.
@@ -45,11 +40,7 @@ pub fn delete_range_reply(header: pb::ResponseHeader, deleted: Deleted) -> pb::D
 }
 
 fn delete_range_with(header: Header, deleted: Deleted) -> pb::DeleteRangeResponse {
-    pb::DeleteRangeResponse {
-        header,
-        deleted: deleted.deleted.cast_signed(),
-        prev_kvs: deleted.prev_kvs,
-    }
+    pb::DeleteRangeResponse { header, deleted: deleted.deleted.cast_signed(), prev_kvs: deleted.prev_kvs }
 }
 
 /// The answer of a transaction.
@@ -64,9 +55,7 @@ fn txn_with(header: pb::ResponseHeader, applied: TxnApplied) -> pb::TxnResponse 
         responses: applied
             .responses
             .into_iter()
-            .map(|response| pb::ResponseOp {
-                response: Some(txn_op_reply(response)),
-            })
+            .map(|response| pb::ResponseOp { response: Some(txn_op_reply(response)) })
             .collect(),
     }
 }
@@ -89,25 +78,16 @@ fn txn_op_reply(applied: TxnOpApplied) -> pb::response_op::Response {
 
 /// Inside of a transaction a header says the revision and nothing else.
 fn inner_header(revision: u64) -> Header {
-    Some(pb::ResponseHeader {
-        revision: revision.cast_signed(),
-        ..Default::default()
-    })
+    Some(pb::ResponseHeader { revision: revision.cast_signed(), ..Default::default() })
 }
 
 /// The alarms listed, raised or cleared.
 pub fn alarm_reply(header: pb::ResponseHeader, alarms: Vec<(u64, AlarmKind)>) -> pb::AlarmResponse {
     let alarms = alarms
         .into_iter()
-        .map(|(member_id, kind)| pb::AlarmMember {
-            member_id,
-            alarm: wire_alarm(kind).into(),
-        })
+        .map(|(member_id, kind)| pb::AlarmMember { member_id, alarm: wire_alarm(kind).into() })
         .collect();
-    pb::AlarmResponse {
-        header: Some(header),
-        alarms,
-    }
+    pb::AlarmResponse { header: Some(header), alarms }
 }
 
 fn wire_alarm(kind: AlarmKind) -> pb::AlarmType {

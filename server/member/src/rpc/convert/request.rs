@@ -76,11 +76,7 @@ pub fn delete_range(request: pb::DeleteRangeRequest) -> Result<DeleteRange, Clie
     if request.key.is_empty() {
         return Err(ClientError::EmptyKey);
     }
-    Ok(DeleteRange {
-        key: request.key,
-        range_end: request.range_end,
-        prev_kv: request.prev_kv,
-    })
+    Ok(DeleteRange { key: request.key, range_end: request.range_end, prev_kv: request.prev_kv })
 }
 
 /// Converts a transaction. Rejects a list of more than `max_ops` operations, an invalid
@@ -95,11 +91,7 @@ pub fn txn(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, ClientError> 
 /// Recursive; the depth is bounded by the protobuf decoder's recursion limit, two levels of which make one
 /// here.
 fn txn_within(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, ClientError> {
-    let longest = request
-        .compare
-        .len()
-        .max(request.success.len())
-        .max(request.failure.len());
+    let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = max_ops.checked_sub(longest).ok_or(ClientError::TooManyOps)?;
     Ok(Txn {
         compares: convert_all(request.compare, compare)?,

@@ -31,12 +31,7 @@ impl Backlog {
         while queue.bytes() > BACKLOG_BYTES_MAX && queue.len() > 1 {
             drop(queue.shed());
         }
-        Held {
-            backlog: self.clone(),
-            flow: flow.clone(),
-            ticket,
-            refusal,
-        }
+        Held { backlog: self.clone(), flow: flow.clone(), ticket, refusal }
     }
 
     /// Returns the memory that it counts, in bytes.

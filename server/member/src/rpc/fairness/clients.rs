@@ -100,11 +100,7 @@ impl Client {
         self.add_load(0);
         let seconds = self.member.began.elapsed().as_secs();
         let span = seconds.min(PERIOD_SECONDS + seconds % PERIOD_SECONDS).max(1);
-        self.load
-            .iter()
-            .map(|load| load.load(Relaxed))
-            .sum::<u64>()
-            .div_ceil(span)
+        self.load.iter().map(|load| load.load(Relaxed)).sum::<u64>().div_ceil(span)
     }
 
     pub(super) fn waited(&self, time: Duration) {
@@ -146,10 +142,7 @@ impl Default for Clients {
         Self {
             known: Mutex::default(),
             connections: AtomicU64::new(0),
-            member: Arc::new(Member {
-                began: Instant::now(),
-                total: Mutex::default(),
-            }),
+            member: Arc::new(Member { began: Instant::now(), total: Mutex::default() }),
         }
     }
 }
@@ -209,10 +202,7 @@ impl Clients {
 
 impl Known {
     fn forget_departed(&mut self) {
-        let departed = self
-            .clients
-            .values()
-            .filter(|client| Arc::strong_count(client) == 1);
+        let departed = self.clients.values().filter(|client| Arc::strong_count(client) == 1);
         let mut departed: Vec<_> = departed.cloned().collect();
         departed.sort_by_cached_key(|client| Reverse(client.load_bytes_per_second()));
         for client in departed.iter().skip(DEPARTED_MAX) {

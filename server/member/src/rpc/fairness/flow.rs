@@ -33,11 +33,7 @@ struct LastRequest {
 impl Connection {
     /// Describes a connection from `address`, whose verified certificate has `common_name`.
     pub(crate) fn new(address: Option<IpAddr>, common_name: Option<Arc<str>>) -> Self {
-        Self {
-            address,
-            common_name,
-            ..Self::default()
-        }
+        Self { address, common_name, ..Self::default() }
     }
 
     /// Resolves when the connection is to be closed, because it holds memory that others wait for.
@@ -55,10 +51,7 @@ impl Connection {
     /// Returns the record of the client that sends a request on this connection as `user`.
     fn client(&self, user: Option<&Arc<str>>, clients: &Clients) -> Arc<Client> {
         let name = user.or(self.common_name.as_ref()).cloned();
-        clients.get(
-            name.map_or(Identity::Address(self.address), Identity::Name),
-            self.address,
-        )
+        clients.get(name.map_or(Identity::Address(self.address), Identity::Name), self.address)
     }
 
     pub(super) fn last_user(&self) -> Option<Arc<str>> {
@@ -169,10 +162,7 @@ impl Flow {
 
     /// Closes its connection. HTTP/2 offers no other way to take back a response that is in its buffers.
     pub(crate) fn evict(&self, held_bytes: usize) {
-        if let Some(Parts {
-            client, connection, ..
-        }) = &self.0
-        {
+        if let Some(Parts { client, connection, .. }) = &self.0 {
             client.evicted();
             connection.closing.cancel();
             tracing::warn!(

@@ -114,12 +114,7 @@ impl<C: Capacity> Gate<C> {
             if admitted.try_recv().is_ok() {
                 return Ok(self.permit(cost));
             }
-            Ticket {
-                gate: self,
-                place: (waiter.flow.key(), number),
-                cost,
-                admitted,
-            }
+            Ticket { gate: self, place: (waiter.flow.key(), number), cost, admitted }
         };
         // Boxed, so that the future of a request that does not wait stays small.
         Box::pin(self.wait(ticket, waiter, patience)).await
@@ -173,12 +168,7 @@ impl<C: Capacity> Gate<C> {
     }
 
     fn permit(&self, cost: u64) -> Permit<C> {
-        Permit {
-            state: self.0.clone(),
-            cost,
-            began: Instant::now(),
-            has_succeeded: false,
-        }
+        Permit { state: self.0.clone(), cost, began: Instant::now(), has_succeeded: false }
     }
 }
 

@@ -70,10 +70,7 @@ struct Requests<T> {
 
 impl<T> Default for Requests<T> {
     fn default() -> Self {
-        Self {
-            waiting: BTreeMap::new(),
-            bytes: 0,
-        }
+        Self { waiting: BTreeMap::new(), bytes: 0 }
     }
 }
 
@@ -113,10 +110,7 @@ impl<B: Backlog> Level<B> {
     /// Applies `change` to the backlog of lane `id`, and charges the lane.
     fn update<R>(&mut self, id: u64, charge: Charge, change: impl FnOnce(&mut B) -> R) -> R {
         let sharing = self.lanes.len().max(1) as u128;
-        let lane = self.lanes.entry(id).or_insert_with(|| Lane {
-            start: self.now,
-            backlog: B::default(),
-        });
+        let lane = self.lanes.entry(id).or_insert_with(|| Lane { start: self.now, backlog: B::default() });
         if let Some(due) = lane.due() {
             self.by_due.remove(&(due, id));
             self.by_bytes.remove(&(lane.backlog.bytes(), id));
@@ -161,12 +155,7 @@ impl<B: Backlog> Backlog for Level<B> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self {
-            clients: Level::default(),
-            last_ticket: 0,
-            by_age: BTreeMap::new(),
-            passed: 0,
-        }
+        Self { clients: Level::default(), last_ticket: 0, by_age: BTreeMap::new(), passed: 0 }
     }
 }
 
@@ -208,21 +197,12 @@ impl<T> FairQueue<T> {
             flows
                 .filter_map(move |(connection, requests)| Some(((client, connection), requests.next_cost()?)))
         });
-        overdue
-            .into_iter()
-            .chain(in_order.filter(move |next| Some(*next) != overdue))
+        overdue.into_iter().chain(in_order.filter(move |next| Some(*next) != overdue))
     }
 
     /// Removes the oldest request of `flow`, and charges the flow its cost.
     pub(crate) fn serve(&mut self, flow: FlowKey) -> Option<T> {
-        let requests = &self
-            .clients
-            .lanes
-            .get(&flow.0)?
-            .backlog
-            .lanes
-            .get(&flow.1)?
-            .backlog;
+        let requests = &self.clients.lanes.get(&flow.0)?.backlog.lanes.get(&flow.1)?.backlog;
         let (ticket, request) = requests.waiting.first_key_value()?;
         let (ticket, cost) = (*ticket, request.cost);
         let (oldest, (_, cost_of_oldest)) = self.by_age.first_key_value()?;
@@ -233,11 +213,7 @@ impl<T> FairQueue<T> {
             // Not while the oldest cannot be served. Making up for that would later hold up all others.
             self.passed += cost;
         }
-        let charge = if is_oldest && is_overdue {
-            Charge::Overdue
-        } else {
-            Charge::InTurn
-        };
+        let charge = if is_oldest && is_overdue { Charge::Overdue } else { Charge::InTurn };
         self.take(flow, ticket, charge(cost))
     }
 
@@ -270,8 +246,6 @@ impl<T> FairQueue<T> {
 
     fn update<R>(&mut self, flow: FlowKey, charge: Charge, change: impl FnOnce(&mut Requests<T>) -> R) -> R {
         let (client, connection) = flow;
-        self.clients.update(client, charge, |connections| {
-            connections.update(connection, charge, change)
-        })
+        self.clients.update(client, charge, |connections| connections.update(connection, charge, change))
     }
 }

@@ -27,18 +27,12 @@ fn waiter<'a>(fairness: &'a Fairness, flow: &'a Flow, bytes: u64) -> Waiter<'a> 
 }
 
 fn patience() -> Option<Patience> {
-    Some(Patience {
-        arrived: Instant::now(),
-        timeout: TIMEOUT,
-    })
+    Some(Patience { arrived: Instant::now(), timeout: TIMEOUT })
 }
 
 /// Returns a new connection of `fairness`, always from the same address.
 fn source(fairness: &Arc<Fairness>) -> Source {
-    Source {
-        fairness: fairness.clone(),
-        connection: connection(1, None),
-    }
+    Source { fairness: fairness.clone(), connection: connection(1, None) }
 }
 
 fn serve_next<T>(queue: &mut FairQueue<T>) -> (FlowKey, u64) {
@@ -50,13 +44,7 @@ fn serve_next<T>(queue: &mut FairQueue<T>) -> (FlowKey, u64) {
 #[test]
 fn clients_get_equal_shares_and_their_connections_divide_them() {
     let mut queue = FairQueue::default();
-    let flows = [
-        ((1, 1), 100),
-        ((2, 2), 7),
-        ((2, 3), 1000),
-        ((2, 4), 50),
-        ((2, 5), 50),
-    ];
+    let flows = [((1, 1), 100), ((2, 2), 7), ((2, 3), 1000), ((2, 4), 50), ((2, 5), 50)];
     for (flow, cost) in flows {
         for _ in 0..2000 / cost {
             queue.push(flow, cost, 1, ());
@@ -159,12 +147,7 @@ fn a_large_request_among_many_small_writers_is_passed_by_three_times_its_cost() 
 #[test]
 fn the_newest_request_of_the_heaviest_clients_heaviest_connection_is_shed() {
     let mut queue = FairQueue::default();
-    let requests = [
-        ((1, 1), 9, 'a'),
-        ((2, 2), 4, 'b'),
-        ((2, 2), 3, 'c'),
-        ((2, 3), 6, 'd'),
-    ];
+    let requests = [((1, 1), 9, 'a'), ((2, 2), 4, 'b'), ((2, 2), 3, 'c'), ((2, 3), 6, 'd')];
     let tickets = requests.map(|(flow, bytes, name)| queue.push(flow, 1, bytes, name));
     assert_eq!([(); 3].map(|()| queue.shed().unwrap()), ['c', 'd', 'a']);
     assert_eq!(queue.cancel((1, 1), tickets[0]), None);
@@ -197,15 +180,8 @@ async fn a_full_backlog_refuses_the_heavy_flow_and_cancelled_requests_hold_nothi
     drop((waiting, running));
     assert_eq!(gate.inspect(|slots| slots.0), (1, 0));
     let usage = fairness.usage();
-    let refusals: Vec<_> = usage
-        .heaviest
-        .iter()
-        .map(|client| client.counts.refusals)
-        .collect();
-    assert_eq!(
-        (refusals, usage.total.waits, usage.backlog_bytes),
-        (vec![2, 0], 65, 0)
-    );
+    let refusals: Vec<_> = usage.heaviest.iter().map(|client| client.counts.refusals).collect();
+    assert_eq!((refusals, usage.total.waits, usage.backlog_bytes), (vec![2, 0], 65, 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,15 +189,9 @@ async fn a_request_waits_while_others_succeed_and_gives_up_a_timeout_after_the_l
     let (fairness, flow, began) = (Fairness::new(1), Flow::NONE, Instant::now());
     // The idle time before does not count as missing progress.
     advance(10 * TIMEOUT).await;
-    let arrived = Some(Patience {
-        arrived: began,
-        timeout: TIMEOUT,
-    });
+    let arrived = Some(Patience { arrived: began, timeout: TIMEOUT });
     let request = async |succeeds| {
-        let permit = fairness
-            .long_reads
-            .enter(waiter(&fairness, &flow, 0), 1, arrived)
-            .await;
+        let permit = fairness.long_reads.enter(waiter(&fairness, &flow, 0), 1, arrived).await;
         if let Ok(permit) = permit {
             tokio::time::sleep(TIMEOUT * 3 / 4).await;
             if succeeds {
@@ -251,10 +221,7 @@ async fn incomplete_requests_beyond_the_bound_are_refused_to_the_heavy_flow() {
     };
     assert_eq!((refusal, held.len()), (ClientError::TooManyRequests, 1016));
     assert_eq!(arrive(&light).now_or_never(), None);
-    assert_eq!(
-        (&mut held[1015]).now_or_never(),
-        Some(ClientError::TooManyRequests)
-    );
+    assert_eq!((&mut held[1015]).now_or_never(), Some(ClientError::TooManyRequests));
     assert_eq!((&mut held[1014]).now_or_never(), None);
     fairness.set_enabled(false);
     assert!(heavy.count(MIB as usize).is_none());
@@ -295,10 +262,7 @@ async fn the_window_fills_the_pipeline_without_a_long_queue_also_when_the_latenc
     for (round_trip, longest_max) in [(2, 60), (100, 200), (2, 60)] {
         let (throughput, longest) = saturate(&mut window, Duration::from_millis(round_trip), 20).await;
         assert!(throughput >= 95, "{throughput} MB/s at {round_trip} ms");
-        assert!(
-            longest.as_millis() <= longest_max,
-            "{longest:?} at {round_trip} ms"
-        );
+        assert!(longest.as_millis() <= longest_max, "{longest:?} at {round_trip} ms");
     }
 }
 

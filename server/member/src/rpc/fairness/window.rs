@@ -48,12 +48,7 @@ struct Round {
 
 impl Round {
     fn begin() -> Self {
-        Self {
-            began: Instant::now(),
-            fastest: Duration::MAX,
-            applied: 0,
-            was_full: false,
-        }
+        Self { began: Instant::now(), fastest: Duration::MAX, applied: 0, was_full: false }
     }
 }
 
@@ -82,11 +77,7 @@ impl Window {
             return;
         }
         let round = std::mem::replace(&mut self.round, Round::begin());
-        self.base = if self.bytes == BYTES_MIN {
-            round.fastest
-        } else {
-            self.base.min(round.fastest)
-        };
+        self.base = if self.bytes == BYTES_MIN { round.fastest } else { self.base.min(round.fastest) };
         let target = self.base + QUEUEING_TARGET.max(self.base / 2);
         let ideal = (round.applied as f64 * target.div_duration_f64(lasted)) as u64;
         if round.fastest > target {

@@ -73,9 +73,7 @@ impl<B: Body<Data = Bytes, Error = ClientError> + Unpin> Messages<B> {
 
     /// Decompresses messages as `grpc-encoding` in the request's `headers` specifies.
     pub(crate) fn with_encoding(mut self, headers: &HeaderMap) -> Self {
-        self.accepts_gzip = headers
-            .get(GRPC_ENCODING)
-            .is_some_and(|encoding| encoding == "gzip");
+        self.accepts_gzip = headers.get(GRPC_ENCODING).is_some_and(|encoding| encoding == "gzip");
         self
     }
 
@@ -156,11 +154,7 @@ impl<B: Body<Data = Bytes, Error = ClientError> + Unpin> Messages<B> {
 
     /// The requests of a stream, decoded. Ends with the request side; a bad message is its last item.
     pub fn decoded<M: Message + Default>(self) -> Decoded<B, M> {
-        Decoded {
-            messages: self,
-            ended: false,
-            message: std::marker::PhantomData,
-        }
+        Decoded { messages: self, ended: false, message: std::marker::PhantomData }
     }
 
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ClientError>>> {
@@ -293,10 +287,7 @@ pub const MALFORMED: &str = "proto: cannot parse invalid wire-format data";
 /// The refusal of a unary request that does not decode, for Go's reason `why`. prost's own text is no use to
 /// a client: it lists every message on the way to the bad byte.
 pub fn malformed(why: &str) -> ClientError {
-    ClientError::other(
-        Code::Internal,
-        format!("grpc: error unmarshalling request: {why}"),
-    )
+    ClientError::other(Code::Internal, format!("grpc: error unmarshalling request: {why}"))
 }
 
 fn decode_streamed<M: Message + Default>(message: Bytes) -> Result<M, ClientError> {
@@ -404,10 +395,8 @@ mod tests {
         let runtime = runtime.enable_time().max_blocking_threads(1).build().unwrap();
         for is_stream in [false, true] {
             let fairness = Arc::new(Fairness::new(1));
-            let source = Source {
-                fairness: fairness.clone(),
-                connection: Arc::new(Connection::new(None, None)),
-            };
+            let source =
+                Source { fairness: fairness.clone(), connection: Arc::new(Connection::new(None, None)) };
             let frames = Frames(wire.chunks(16_384).map(Bytes::copy_from_slice).collect());
             let messages = Messages::new(frames, 200_000, None).with_encoding(&headers);
             let mut messages = messages.counted_for(Some(source));
@@ -415,11 +404,7 @@ mod tests {
             runtime.spawn_blocking(move || occupied.recv());
             runtime.block_on(async {
                 let mut message = std::pin::pin!(async {
-                    if is_stream {
-                        messages.next().await.unwrap()
-                    } else {
-                        messages.single_encoded().await
-                    }
+                    if is_stream { messages.next().await.unwrap() } else { messages.single_encoded().await }
                 });
                 assert!(futures::poll!(&mut message).is_pending());
                 assert!(fairness.usage().backlog_bytes > 100_000);
@@ -441,10 +426,7 @@ mod tests {
     #[tokio::test]
     async fn cut_off_message_and_compressed_message_are_errors() {
         for wire in [&b"\0\0\0\0\x04ab"[..], b"\0\0", b"\x01\0\0\0\x01a"] {
-            assert_eq!(
-                messages_of(wire, 9, 9).await[0].as_ref().expect_err("bad").code(),
-                Code::Internal
-            );
+            assert_eq!(messages_of(wire, 9, 9).await[0].as_ref().expect_err("bad").code(), Code::Internal);
         }
     }
 }

@@ -82,10 +82,8 @@ impl ReplyBody {
 
     /// Keeps `reservation` until the body and all its frames are gone: the client has read them or has left.
     pub(crate) fn holding(self, reservation: Reservation) -> Self {
-        let held = (!reservation.is_empty()).then(|| Held {
-            unread: Some(reservation.flow().unread()),
-            reservation: Arc::new(reservation),
-        });
+        let held = (!reservation.is_empty())
+            .then(|| Held { unread: Some(reservation.flow().unread()), reservation: Arc::new(reservation) });
         Self(self.0, held, self.2)
     }
 
@@ -119,10 +117,7 @@ impl ReplyBody {
             }
             State::Pieces(long) => {
                 meter.tally().sent(1, long.bytes);
-                State::Pieces(Box::new(Long {
-                    meter: Some(meter),
-                    ..*long
-                }))
+                State::Pieces(Box::new(Long { meter: Some(meter), ..*long }))
             }
             state => state,
         };
@@ -227,9 +222,7 @@ pub fn failure(error: &ClientError) -> http::Response<ReplyBody> {
 
 fn response(state: State) -> http::Response<ReplyBody> {
     let mut response = http::Response::new(ReplyBody(state, None, Slicer::default()));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, CONTENT_TYPE_GRPC);
+    response.headers_mut().insert(header::CONTENT_TYPE, CONTENT_TYPE_GRPC);
     response
 }
 
@@ -266,14 +259,10 @@ fn put_prefix(length: usize, frame: &mut BytesMut) -> Result<(), ClientError> {
 
 /// Returns `length` as gRPC encodes it; ResourceExhausted if no message can be that long.
 pub(crate) fn check_length(length: usize) -> Result<u32, ClientError> {
-    u32::try_from(length)
-        .ok()
-        .filter(|length| *length as usize <= REPLY_BYTES_MAX)
-        .ok_or_else(|| {
-            let text =
-                format!("grpc: trying to send message larger than max ({length} vs. {REPLY_BYTES_MAX})");
-            ClientError::other(Code::ResourceExhausted, text)
-        })
+    u32::try_from(length).ok().filter(|length| *length as usize <= REPLY_BYTES_MAX).ok_or_else(|| {
+        let text = format!("grpc: trying to send message larger than max ({length} vs. {REPLY_BYTES_MAX})");
+        ClientError::other(Code::ResourceExhausted, text)
+    })
 }
 
 struct Encoded<M> {

@@ -40,10 +40,7 @@ fn inflate(message: &[u8], limit: usize) -> Result<Bytes, ClientError> {
     let mut decoder = MultiGzDecoder::new(message);
     let has_header = decoder.header().is_some();
     let mut plain = Vec::new();
-    let read = decoder
-        .by_ref()
-        .take((limit as u64).saturating_add(1))
-        .read_to_end(&mut plain);
+    let read = decoder.by_ref().take((limit as u64).saturating_add(1)).read_to_end(&mut plain);
     if let Err(error) = read {
         let text = match (has_header, error.kind()) {
             (false, ErrorKind::UnexpectedEof) => {

@@ -199,25 +199,14 @@ impl GrpcMeters {
     /// A call begins. None: there is no such method.
     pub fn begin(self: &Arc<Self>, path: &str, headers: &HeaderMap) -> Option<CallMeter> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        let method = METHODS
-            .iter()
-            .position(|known| known.name == name && known.service == service)?;
+        let method = METHODS.iter().position(|known| known.name == name && known.service == service)?;
         self.methods[method].started.add(1);
         self.count_client(METHODS[method].shape, headers);
-        Some(CallMeter {
-            tally: Tally {
-                meters: self.clone(),
-                method,
-            },
-            began: Instant::now(),
-            ended: false,
-        })
+        Some(CallMeter { tally: Tally { meters: self.clone(), method }, began: Instant::now(), ended: false })
     }
 
     fn count_client(&self, shape: Shape, headers: &HeaderMap) {
-        let version = headers
-            .get(super::CLIENT_API_VERSION)
-            .and_then(|value| value.to_str().ok());
+        let version = headers.get(super::CLIENT_API_VERSION).and_then(|value| value.to_str().ok());
         let version = version.filter(|version| !version.contains(['"', '\\']));
         let version = version.unwrap_or("unknown");
         let mut clients = self.clients[usize::from(shape != Shape::Unary)].lock();
@@ -233,11 +222,7 @@ impl GrpcMeters {
         let mut rows = Vec::new();
         for (kind, clients) in ["unary", "stream"].into_iter().zip(&self.clients) {
             let clients = clients.lock();
-            rows.extend(
-                clients
-                    .iter()
-                    .map(|(version, count)| (kind, version.clone(), *count)),
-            );
+            rows.extend(clients.iter().map(|(version, count)| (kind, version.clone(), *count)));
         }
         rows
     }
@@ -313,11 +298,7 @@ mod tests {
     #[tokio::test]
     async fn each_call_ends_once_whatever_becomes_of_it() {
         let meters = Arc::new(GrpcMeters::default());
-        let begin = || {
-            meters
-                .begin("/etcdserverpb.KV/Put", &HeaderMap::new())
-                .expect("a method")
-        };
+        let begin = || meters.begin("/etcdserverpb.KV/Put", &HeaderMap::new()).expect("a method");
         begin().end(None);
         begin().end(Some(Code::Unavailable));
         drop(begin());

@@ -26,19 +26,12 @@ pub(crate) struct RepeatedField {
 impl RepeatedField {
     /// The field `number` with these elements.
     pub(crate) fn new(number: u32, elements: Vec<Bytes>) -> Self {
-        Self {
-            number,
-            elements: elements.into_iter(),
-            partial: Bytes::new(),
-        }
+        Self { number, elements: elements.into_iter(), partial: Bytes::new() }
     }
 
     /// Bytes that are encoded already, and are copied as they are.
     pub(crate) fn encoded(bytes: Bytes) -> Self {
-        Self {
-            partial: bytes,
-            ..Self::default()
-        }
+        Self { partial: bytes, ..Self::default() }
     }
 
     /// Whether everything has been encoded.
@@ -50,11 +43,7 @@ impl RepeatedField {
     /// an element that would fill a chunk by itself. That element's content is returned without a copy, and
     /// must be sent right after `chunk`.
     pub(crate) fn fill(&mut self, chunk: &mut BytesMut, may_share: bool) -> Option<Bytes> {
-        self.fill_up_to(
-            chunk,
-            CHUNK_BYTES,
-            if may_share { CHUNK_BYTES } else { usize::MAX },
-        )
+        self.fill_up_to(chunk, CHUNK_BYTES, if may_share { CHUNK_BYTES } else { usize::MAX })
     }
 
     /// Appends to `chunk` until it has `chunk_bytes`, the field ends, or a large element is next. That
@@ -106,14 +95,8 @@ mod tests {
     fn chunks_are_bounded_and_add_up_to_the_message_whatever_the_records_are() {
         let mut lengths = vec![CHUNK_BYTES - 5, 200, 0, CHUNK_BYTES, 1 << 20, 0];
         lengths.extend([40; 10_000]);
-        let kvs: Vec<Bytes> = lengths
-            .iter()
-            .map(|bytes| vec![*bytes as u8; *bytes].into())
-            .collect();
-        let expected = pb::RangeResponse {
-            kvs: kvs.clone(),
-            ..Default::default()
-        };
+        let kvs: Vec<Bytes> = lengths.iter().map(|bytes| vec![*bytes as u8; *bytes].into()).collect();
+        let expected = pb::RangeResponse { kvs: kvs.clone(), ..Default::default() };
         for may_share in [false, true] {
             let mut field = RepeatedField::new(2, kvs.clone());
             let (mut message, mut shared_bytes) = (Vec::new(), 0);

@@ -39,9 +39,6 @@ pub(crate) fn of(request: &HeaderMap) -> Result<Option<Duration>, ClientError> {
     });
     match nanoseconds {
         Some(nanoseconds) => Ok((nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds))),
-        None => Err(ClientError::other(
-            Code::InvalidArgument,
-            format!("invalid grpc-timeout: {text}"),
-        )),
+        None => Err(ClientError::other(Code::InvalidArgument, format!("invalid grpc-timeout: {text}"))),
     }
 }

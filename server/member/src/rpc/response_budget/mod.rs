@@ -74,11 +74,7 @@ enum Kind {
 
 impl Kind {
     fn of(bytes: usize) -> Self {
-        if bytes <= SMALL_BYTES_MAX {
-            Self::Small
-        } else {
-            Self::Large
-        }
+        if bytes <= SMALL_BYTES_MAX { Self::Small } else { Self::Large }
     }
 }
 
@@ -91,10 +87,7 @@ struct State {
 
 impl Default for ResponseBudget {
     fn default() -> Self {
-        let budget = Self {
-            state: Arc::default(),
-            flow: Flow::NONE,
-        };
+        let budget = Self { state: Arc::default(), flow: Flow::NONE };
         budget.set_limit(RESPONSE_MEMORY_BYTES_DEFAULT);
         budget
     }
@@ -141,8 +134,7 @@ impl ResponseBudget {
         }
         let kind = Kind::of(bytes);
         let pool = &mut self.state.lock().pools[kind as usize];
-        pool.try_take(&self.flow, bytes)
-            .then(|| self.reservation(kind, bytes))
+        pool.try_take(&self.flow, bytes).then(|| self.reservation(kind, bytes))
     }
 
     /// Reserves `bytes` for an optional buffer, if memory is plentiful.
@@ -166,12 +158,7 @@ impl ResponseBudget {
             return Ok(reservation);
         }
         // Stalled connections are closed before that, which ends the wait.
-        let timeout = timeout
-            + if self.flow.is_none() {
-                Duration::ZERO
-            } else {
-                STALL_TIMEOUT
-            };
+        let timeout = timeout + if self.flow.is_none() { Duration::ZERO } else { STALL_TIMEOUT };
         let refusal = match Box::pin(waiter.wait_for(self.queue(bytes, timeout))).await {
             Ok(Some(reservation)) => return Ok(reservation),
             Ok(None) => {
@@ -205,13 +192,7 @@ impl ResponseBudget {
         let (kind, _wait) = (Kind::of(bytes), self.flow.wait());
         let (admit, admitted) = oneshot::channel();
         let number = self.state.lock().pools[kind as usize].enqueue(&self.flow, bytes, admit);
-        let mut ticket = Ticket {
-            budget: self,
-            kind,
-            bytes,
-            number,
-            admitted,
-        };
+        let mut ticket = Ticket { budget: self, kind, bytes, number, admitted };
         let (mut seen, mut since) = (self.state.lock().pools[kind as usize].progress, Instant::now());
         loop {
             if let Ok(answer) = tokio::time::timeout(CHECK_EVERY, &mut ticket.admitted).await {
@@ -257,10 +238,7 @@ impl ResponseBudget {
     }
 
     fn reservation(&self, kind: Kind, bytes: usize) -> Reservation {
-        Reservation {
-            held: Some((self.clone(), kind)),
-            bytes,
-        }
+        Reservation { held: Some((self.clone(), kind)), bytes }
     }
 }
 
@@ -279,10 +257,7 @@ impl Drop for Ticket<'_> {
         if self.admitted.is_terminated() {
             return;
         }
-        let (pool, flow) = (
-            &mut self.budget.state.lock().pools[self.kind as usize],
-            &self.budget.flow,
-        );
+        let (pool, flow) = (&mut self.budget.state.lock().pools[self.kind as usize], &self.budget.flow);
         let is_admitted =
             pool.waiting.cancel(flow.key(), self.number).is_none() && self.admitted.try_recv().is_ok();
         // Releasing nothing still admits the requests that were queued behind this one.

@@ -75,10 +75,7 @@ impl Pool {
         self.reserved += bytes;
         if !flow.is_none() && bytes > 0 {
             *self.clients.entry(flow.key().0).or_default() += bytes;
-            self.holders
-                .entry(flow.key())
-                .or_insert_with(|| (flow.clone(), 0))
-                .1 += bytes;
+            self.holders.entry(flow.key()).or_insert_with(|| (flow.clone(), 0)).1 += bytes;
         }
     }
 
@@ -93,9 +90,7 @@ impl Pool {
 
     /// Queues a request, and returns its ticket.
     pub(super) fn enqueue(&mut self, flow: &Flow, bytes: usize, admit: oneshot::Sender<()>) -> u64 {
-        let ticket = self
-            .waiting
-            .push(flow.key(), bytes as u64, 0, (flow.clone(), admit));
+        let ticket = self.waiting.push(flow.key(), bytes as u64, 0, (flow.clone(), admit));
         self.release(flow, 0);
         ticket
     }
@@ -139,10 +134,7 @@ impl Pool {
             return None;
         }
         self.searched = Some(Instant::now());
-        let stalled = self
-            .holders
-            .values()
-            .filter(|(flow, _)| flow.is_stalled(STALL_TIMEOUT));
+        let stalled = self.holders.values().filter(|(flow, _)| flow.is_stalled(STALL_TIMEOUT));
         let stalled: Vec<_> = stalled.collect();
         let stalled_bytes: usize = stalled.iter().map(|(_, held)| held).sum();
         let (heaviest, most) = stalled.into_iter().max_by_key(|(_, held)| *held)?;

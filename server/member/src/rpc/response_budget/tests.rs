@@ -18,11 +18,7 @@ fn budget() -> ResponseBudget {
 }
 
 async fn reserve(budget: &ResponseBudget, bytes: usize) -> Result<Reservation, ClientError> {
-    let waiter = Waiter {
-        backlog: &Backlog::default(),
-        flow: &budget.flow,
-        bytes: 0,
-    };
+    let waiter = Waiter { backlog: &Backlog::default(), flow: &budget.flow, bytes: 0 };
     budget.reserve(waiter, bytes, TIMEOUT).await
 }
 
@@ -189,18 +185,12 @@ async fn stalled_connections_are_closed_only_if_they_hold_much_and_that_admits_a
     assert_eq!(closed(&two_stalled, None, 14).await, waits);
     assert_eq!(closed(&two_stalled, Some(1), 600).await, waits);
     assert_eq!(closed(&two_stalled, Some(0), 600).await, waits);
-    assert_eq!(
-        closed(&[(3000, STALLS), (6000, READS)], Some(1), 600).await,
-        waits
-    );
+    assert_eq!(closed(&[(3000, STALLS), (6000, READS)], Some(1), 600).await, waits);
     // And one whose memory would not be enough.
     assert_eq!(closed(&[(3000, STALLS), (9000, READS)], None, 600).await, waits);
 
     assert_eq!(closed(&two_stalled, None, 20).await, (Some(true), vec![1]));
-    assert_eq!(
-        closed(&[(500, STALLS); 18], None, 25).await,
-        (Some(true), vec![13, 14, 15, 16, 17])
-    );
+    assert_eq!(closed(&[(500, STALLS); 18], None, 25).await, (Some(true), vec![13, 14, 15, 16, 17]));
 }
 
 #[test]

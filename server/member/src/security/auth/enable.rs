@@ -109,20 +109,14 @@ impl RootPassword {
                 let hash = Some(self.hash.clone());
                 AuthChange::UserAdd { user, hash }
             }
-            Some(root) if !root.has_role(ROOT) => AuthChange::UserGrantRole {
-                user,
-                role: ROOT.to_owned(),
-            },
-            Some(_) => AuthChange::Enable {
-                token_key: Some(new_token_key().map_err(|error| error.to_string())?),
-            },
+            Some(root) if !root.has_role(ROOT) => AuthChange::UserGrantRole { user, role: ROOT.to_owned() },
+            Some(_) => {
+                AuthChange::Enable { token_key: Some(new_token_key().map_err(|error| error.to_string())?) }
+            }
         };
         let enables = matches!(change, AuthChange::Enable { .. });
         let outcome = node.propose(Command::Auth(Box::new(change))).await;
-        outcome
-            .map_err(|error| error.to_string())?
-            .result
-            .map_err(|rejected| rejected.to_string())?;
+        outcome.map_err(|error| error.to_string())?.result.map_err(|rejected| rejected.to_string())?;
         if enables {
             info!("enabled authentication");
         }

@@ -68,10 +68,7 @@ impl Credentials {
     /// Returns the credentials of a stream that stays identified, once it has been, when the key of its token
     /// is replaced.
     pub(crate) fn outlasting_key(self) -> Self {
-        Self {
-            established: Some(Arc::default()),
-            ..self
-        }
+        Self { established: Some(Arc::default()), ..self }
     }
 
     /// The client's end of the connection.
@@ -115,11 +112,7 @@ pub struct Authenticator {
 impl Authenticator {
     /// Reads the JWT keys and opens the audit log. The error names the flag and the cause.
     pub fn new(settings: &AuthSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
-        let audit = settings
-            .audit_log
-            .as_ref()
-            .map(|output| AuditLog::open(output, rotation))
-            .transpose();
+        let audit = settings.audit_log.as_ref().map(|output| AuditLog::open(output, rotation)).transpose();
         let tokens = Tokens::new(settings)
             .map(Arc::new)
             .map_err(|why| format!("auth: invalid auth options: --auth-token: {why}"))?;
@@ -145,11 +138,7 @@ impl Authenticator {
             return identity.ok_or(ClientError::InvalidAuthToken);
         }
         let certificate_names_user = self.uses_common_name && !credentials.ignores_certificate;
-        let peer = if certificate_names_user {
-            credentials.peer()
-        } else {
-            None
-        };
+        let peer = if certificate_names_user { credentials.peer() } else { None };
         Ok(Identity {
             actor: peer.and_then(Peer::common_name).cloned().map(Actor::named),
             is_outdated: false,
@@ -161,9 +150,7 @@ impl Authenticator {
         if auth.is_enabled() {
             return false;
         }
-        credentials
-            .token()
-            .is_some_and(|token| self.tokens.claimed_revision(token) >= Some(auth.revision()))
+        credentials.token().is_some_and(|token| self.tokens.claimed_revision(token) >= Some(auth.revision()))
     }
 }
 

@@ -20,10 +20,7 @@ impl Now {
     /// Reads both clocks.
     pub(crate) fn read() -> Self {
         static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        Self {
-            wall: wall_time(),
-            monotonic: ORIGIN.elapsed(),
-        }
+        Self { wall: wall_time(), monotonic: ORIGIN.elapsed() }
     }
 }
 

@@ -81,9 +81,7 @@ impl Passwords {
                         && bcrypt::verify(&password, hash).unwrap_or(false)
                 })
             };
-            current
-                .filter(is_reusable)
-                .map_or_else(|| hash_password(&password, cost), Ok)
+            current.filter(is_reusable).map_or_else(|| hash_password(&password, cost), Ok)
         });
         hashing.await.map_err(|_stopping| ClientError::Stopped)?
     }
@@ -136,10 +134,7 @@ impl Passwords {
         if hashes.len() >= HASHES_MAX {
             hashes.retain(|_, attempts| Arc::strong_count(attempts) > 1);
         }
-        let attempts = Arc::new(Attempts {
-            turns: Gate::new(Slots(1)),
-            known: Mutex::default(),
-        });
+        let attempts = Arc::new(Attempts { turns: Gate::new(Slots(1)), known: Mutex::default() });
         hashes.insert(hash.expose().into(), attempts.clone());
         attempts
     }
@@ -150,17 +145,12 @@ pub fn hash_password(password: &str, cost: u32) -> Result<Secret, ClientError> {
     check_length(password)?;
     let hash = bcrypt::hash_with_result(password, cost)
         .map_err(|_| ClientError::other(Code::Internal, "bcrypt: cannot draw a salt"))?;
-    Ok(Secret::new(
-        hash.format_for_version(bcrypt::Version::TwoA).as_bytes(),
-    ))
+    Ok(Secret::new(hash.format_for_version(bcrypt::Version::TwoA).as_bytes()))
 }
 
 fn check_length(password: &str) -> Result<(), ClientError> {
     if password.len() > PASSWORD_BYTES_MAX {
-        return Err(ClientError::other(
-            Code::Unknown,
-            "bcrypt: password length exceeds 72 bytes",
-        ));
+        return Err(ClientError::other(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
     }
     Ok(())
 }
@@ -175,11 +165,7 @@ mod tests {
 
     fn waiter(backlog: &Backlog) -> Waiter<'_> {
         static FLOW: Flow = Flow::NONE;
-        Waiter {
-            backlog,
-            flow: &FLOW,
-            bytes: 0,
-        }
+        Waiter { backlog, flow: &FLOW, bytes: 0 }
     }
 
     #[tokio::test]
@@ -190,10 +176,7 @@ mod tests {
         assert!(hash.expose().starts_with(b"$2a$04$"));
         let attempts = [(longest, true), ("p".repeat(80), true), ("p".repeat(71), false)];
         for (password, expected) in attempts.iter().chain(&attempts) {
-            assert_eq!(
-                passwords.verify(waiter, password.clone(), hash.clone()).await,
-                Ok(*expected)
-            );
+            assert_eq!(passwords.verify(waiter, password.clone(), hash.clone()).await, Ok(*expected));
         }
         let too_long = passwords.hash(waiter, "p".repeat(73), None).await;
         assert!(too_long.unwrap_err().text().contains("72 bytes"));
@@ -227,18 +210,10 @@ mod tests {
             }
             assert_eq!(logins.remove(0).await, Ok(expected));
             let _no_thread = passwords.logins.acquire().await;
-            assert!(
-                join_all(logins)
-                    .await
-                    .iter()
-                    .all(|result| *result == Ok(expected))
-            );
+            assert!(join_all(logins).await.iter().all(|result| *result == Ok(expected)));
         }
         assert_eq!(verify("right", &hash).now_or_never(), Some(Ok(true)));
-        assert_eq!(
-            verify("right", &hash_password("new", 4).unwrap()).await,
-            Ok(false)
-        );
+        assert_eq!(verify("right", &hash_password("new", 4).unwrap()).await, Ok(false));
     }
 
     #[tokio::test]
@@ -254,10 +229,7 @@ mod tests {
         let no_thread = passwords.logins.acquire().await;
         assert!(verify("guess", &guessed).now_or_never().is_none());
         assert_eq!(verify("right", &other).now_or_never(), Some(Ok(true)));
-        passwords
-            .hash(waiter(&backlog), "new".into(), None)
-            .await
-            .unwrap();
+        passwords.hash(waiter(&backlog), "new".into(), None).await.unwrap();
         assert!(verify("right", &guessed).now_or_never().is_none());
         drop(no_thread);
         assert_eq!(verify("right", &guessed).await, Ok(true));

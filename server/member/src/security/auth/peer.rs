@@ -36,11 +36,7 @@ impl Peer {
 
     /// Returns the same connection, for calls that its certificate must not authorize.
     pub(crate) fn without_certificate(&self) -> Self {
-        Self {
-            has_certificate: false,
-            common_name: None,
-            ..self.clone()
-        }
+        Self { has_certificate: false, common_name: None, ..self.clone() }
     }
 
     /// Locks the record of whether the client comes back after this member has sent it elsewhere.

@@ -82,14 +82,8 @@ pub(crate) const POLICY: &[(&str, Requirement)] = &[
     ("/grpc.health.v1.Health/Check", Public),
     ("/grpc.health.v1.Health/List", Public),
     ("/grpc.health.v1.Health/Watch", Public),
-    (
-        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-        Public,
-    ),
-    (
-        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-        Public,
-    ),
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Public),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Public),
     ("/health", Public),
     ("/livez", Public),
     ("/readyz", Public),
@@ -120,9 +114,7 @@ pub(crate) fn row(path: &str) -> Option<(&'static str, Requirement)> {
 /// Whether the plain HTTP request for `path` may be served. These routes take no credentials.
 pub(crate) fn is_public_route(path: &str) -> bool {
     let end = path.match_indices('/').nth(1).map_or(path.len(), |(at, _)| at);
-    row(path)
-        .or_else(|| row(&path[..end]))
-        .is_some_and(|(_, requirement)| requirement == Public)
+    row(path).or_else(|| row(&path[..end])).is_some_and(|(_, requirement)| requirement == Public)
 }
 
 #[cfg(test)]
@@ -164,9 +156,7 @@ mod tests {
     /// Returns the string literals of a source file that look like paths.
     fn routes_in(source: &str) -> BTreeSet<&str> {
         let literals = source.split('"').skip(1).step_by(2);
-        literals
-            .filter(|text| text.len() > 1 && text.starts_with('/'))
-            .collect()
+        literals.filter(|text| text.len() > 1 && text.starts_with('/')).collect()
     }
 
     #[test]

@@ -83,9 +83,7 @@ impl RootReset {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?.take(FILE_BYTES_MAX).read_to_string(&mut text)?,
         };
-        let intact = text
-            .split_once('\n')
-            .filter(|(line, sum)| sum.trim_end() == checksum(line));
+        let intact = text.split_once('\n').filter(|(line, sum)| sum.trim_end() == checksum(line));
         // The parser's error is not passed on, because it can quote the hash.
         match intact.and_then(|(line, _)| serde_json::from_str::<Self>(line).ok()) {
             Some(request) if request.format == FORMAT => Ok(Some(request)),

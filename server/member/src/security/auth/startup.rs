@@ -97,11 +97,7 @@ async fn reset_root(node: &Node, data_dir: &Path) {
     }
     match outcome {
         Ok(()) => warn!(path, "reset the root password"),
-        Err(cause) => error!(
-            path,
-            error = cause,
-            "refused the request to reset the root password"
-        ),
+        Err(cause) => error!(path, error = cause, "refused the request to reset the root password"),
     }
 }
 
@@ -130,10 +126,7 @@ async fn set_password(node: &Node, request: &RootReset) -> Result<(), Failure> {
         None => AuthChange::UserSetPassword { user, hash },
     };
     // Apply rejects credentials from before a password change, so a concurrent change is not overwritten.
-    let actor = Actor {
-        name: ROOT.into(),
-        revision: request.valid_from,
-    };
+    let actor = Actor { name: ROOT.into(), revision: request.valid_from };
     let command = Box::new(Command::Auth(Box::new(change)));
     propose(node, Command::AsUser { actor, command }).await
 }

@@ -47,10 +47,7 @@ pub struct TimeExchange {
 
 impl TimeExchange {
     pub(super) fn new(tokens: Arc<Tokens>) -> Self {
-        Self {
-            tokens,
-            peers: Mutex::default(),
-        }
+        Self { tokens, peers: Mutex::default() }
     }
 
     /// Returns the milliseconds by which the wall clock of `peer` is at least ahead of this member's, or
@@ -86,34 +83,20 @@ impl TimeExchange {
             );
             logged_at = Some(at);
         }
-        peers.insert(
-            peer,
-            Measurement {
-                offset_ms,
-                at,
-                logged_at,
-            },
-        );
+        peers.insert(peer, Measurement { offset_ms, at, logged_at });
     }
 }
 
 impl Bulletin for TimeExchange {
     fn compose(&self) -> Bytes {
         let now = Now::read();
-        let report = TimeReport {
-            wall_ms: millis(now.wall),
-            tokens: Some(self.tokens.report(now)),
-        };
+        let report = TimeReport { wall_ms: millis(now.wall), tokens: Some(self.tokens.report(now)) };
         report.encode_to_vec().into()
     }
 
     fn receive(&self, peer: u64, message: Bytes, requested_at: Option<Instant>) {
         let now = Now::read();
-        let Ok(TimeReport {
-            wall_ms,
-            tokens: Some(tokens),
-        }) = TimeReport::decode(message)
-        else {
+        let Ok(TimeReport { wall_ms, tokens: Some(tokens) }) = TimeReport::decode(message) else {
             // The peer may have restarted a moment ago, so its last measurement must not count.
             self.peers.lock().remove(&peer);
             self.tokens.meet_peer_without_clocks(now);
@@ -149,9 +132,6 @@ mod tests {
     #[test]
     fn time_in_transit_is_no_offset() {
         let offset = |peer_ms| proven_offset_ms(peer_ms, Duration::from_secs(100), Duration::from_secs(30));
-        assert_eq!(
-            [68_000, 70_000, 100_000, 101_500, u64::MAX].map(offset),
-            [-2000, 0, 0, 1500, i64::MAX]
-        );
+        assert_eq!([68_000, 70_000, 100_000, 101_500, u64::MAX].map(offset), [-2000, 0, 0, 1500, i64::MAX]);
     }
 }

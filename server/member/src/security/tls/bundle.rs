@@ -72,23 +72,18 @@ impl Bundle {
         if !matches!(block.kind(), Kind::Certificate | Kind::Unknown) {
             return Ok(());
         }
-        self.add(block.der.clone().into())
-            .map_err(|cause| block.error(cause))
+        self.add(block.der.clone().into()).map_err(|cause| block.error(cause))
     }
 
     pub(super) fn empty() -> Self {
-        Self {
-            anchors: RootCertStore::empty(),
-            certificates: Vec::new(),
-        }
+        Self { anchors: RootCertStore::empty(), certificates: Vec::new() }
     }
 
     pub(super) fn add(
         &mut self,
         certificate: CertificateDer<'static>,
     ) -> Result<(), Box<dyn std::error::Error>> {
-        self.anchors
-            .add(Normalized::new(&certificate, Position::Issuer)?.der)?;
+        self.anchors.add(Normalized::new(&certificate, Position::Issuer)?.der)?;
         self.certificates.push(certificate);
         Ok(())
     }

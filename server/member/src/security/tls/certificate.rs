@@ -76,10 +76,7 @@ pub(super) fn check_key(certificate: &X509Certificate<'_>) -> Result<(), Refusal
     } else {
         format!("a key of type {}", name_of(kind))
     };
-    Err(Refusal::Key {
-        subject: certificate.subject().to_string(),
-        key: described,
-    })
+    Err(Refusal::Key { subject: certificate.subject().to_string(), key: described })
 }
 
 /// The short name of an algorithm or extension, or else its number.

@@ -116,11 +116,7 @@ impl ClientCertificates {
         certificate.common_name = bounded(&certificate.common_name);
         let client = Client { certificate, address };
         let entry_number = self.0.lock().connect(&client, Instant::now());
-        OpenConnection {
-            table: self.clone(),
-            client,
-            entry_number,
-        }
+        OpenConnection { table: self.clone(), client, entry_number }
     }
 
     /// Returns the entries, the most urgent first, and whether they cover all clients of the last day.
@@ -153,17 +149,11 @@ impl Table {
     fn connect(&mut self, client: &Client, now: Instant) -> u64 {
         self.forget_old(now);
         // The program has changed its certificate, unless it is still connected with the other one.
-        self.entries
-            .retain(|other, usage| usage.open_connections > 0 || !other.is_same_program(client));
+        self.entries.retain(|other, usage| usage.open_connections > 0 || !other.is_same_program(client));
         self.open_connections += 1;
         let usage = self.entries.entry(client.clone()).or_insert_with(|| {
             self.entries_created += 1;
-            Usage {
-                open_connections: 0,
-                connected: now,
-                changed: now,
-                number: self.entries_created,
-            }
+            Usage { open_connections: 0, connected: now, changed: now, number: self.entries_created }
         });
         usage.open_connections += 1;
         (usage.connected, usage.changed) = (now, now);
@@ -193,8 +183,7 @@ impl Table {
     }
 
     fn forget_old(&mut self, now: Instant) {
-        self.entries
-            .retain(|_, usage| usage.open_connections > 0 || now - usage.changed < RETENTION);
+        self.entries.retain(|_, usage| usage.open_connections > 0 || now - usage.changed < RETENTION);
     }
 }
 
@@ -207,11 +196,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn connect(table: &ClientCertificates, name: &str, not_after: i64) -> OpenConnection {
-        let certificate = ClientCertificate {
-            common_name: name.to_owned(),
-            not_after,
-            ..ClientCertificate::default()
-        };
+        let certificate =
+            ClientCertificate { common_name: name.to_owned(), not_after, ..ClientCertificate::default() };
         table.connect(certificate, None)
     }
 
@@ -251,11 +237,7 @@ mod tests {
         let late = connect(&table, "late", 20_000);
         for number in 0..10_000 {
             // 7,919 is a prime, so each expiry below 10,000 occurs once.
-            drop(connect(
-                &table,
-                &format!("client {number}"),
-                number * 7_919 % 10_000,
-            ));
+            drop(connect(&table, &format!("client {number}"), number * 7_919 % 10_000));
             let short_lived = ClientCertificate {
                 is_short_lived: true,
                 not_after: -number,

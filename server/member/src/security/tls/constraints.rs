@@ -12,18 +12,11 @@ pub(super) fn check(issuer: &X509Certificate<'_>, below: &[X509Certificate<'_>])
     let Some(constraints) = issuer.name_constraints()? else {
         return Ok(());
     };
-    let permitted = constraints
-        .value
-        .permitted_subtrees
-        .as_deref()
-        .unwrap_or_default();
+    let permitted = constraints.value.permitted_subtrees.as_deref().unwrap_or_default();
     let excluded = constraints.value.excluded_subtrees.as_deref().unwrap_or_default();
     for certificate in below {
         let extension = certificate.subject_alternative_name()?;
-        for name in extension
-            .iter()
-            .flat_map(|extension| &extension.value.general_names)
-        {
+        for name in extension.iter().flat_map(|extension| &extension.value.general_names) {
             if !is_allowed(name, permitted, excluded) {
                 return Err(Defect::NameNotPermitted(name.to_string()));
             }
@@ -55,12 +48,7 @@ fn is_allowed(
 }
 
 fn uri_within(uri: &str, base: &str) -> Option<bool> {
-    let authority = uri
-        .split_once(':')?
-        .1
-        .strip_prefix("//")?
-        .split(['/', '?', '#'])
-        .next()?;
+    let authority = uri.split_once(':')?.1.strip_prefix("//")?.split(['/', '?', '#']).next()?;
     let host = match authority.split_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => authority,
@@ -85,10 +73,7 @@ fn mailbox_within(mailbox: &str, base: &str) -> Option<bool> {
 /// As in Go, `a.test` covers itself and its subdomains, and `.a.test` only its subdomains.
 fn domain_within(domain: &str, base: &str) -> Option<bool> {
     let is_label = |label: &str| {
-        !label.is_empty()
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     if !domain.split('.').all(is_label) || domain.parse::<std::net::IpAddr>().is_ok() {
         return None;

@@ -52,9 +52,7 @@ pub(super) struct Validity {
 impl Validity {
     /// Returns the validity of each of `certificates` that can be parsed.
     pub(super) fn of_all(certificates: &[CertificateDer<'_>]) -> Vec<Self> {
-        let parsed = certificates
-            .iter()
-            .filter_map(|der| Some((der, parse(der).ok()?)));
+        let parsed = certificates.iter().filter_map(|der| Some((der, parse(der).ok()?)));
         parsed
             .map(|(der, certificate)| Self {
                 subject: certificate.subject().to_string(),
@@ -109,11 +107,8 @@ fn first(flag: &'static str, all: &[Validity], counts: impl Fn(&Validity) -> boo
         flag,
         subject: one.subject.clone(),
         not_after: one.not_after,
-        fingerprints: (all
-            .iter()
-            .take(FINGERPRINTS_MAX)
-            .map(|certificate| certificate.fingerprint.clone()))
-        .collect(),
+        fingerprints: (all.iter().take(FINGERPRINTS_MAX).map(|certificate| certificate.fingerprint.clone()))
+            .collect(),
     })
 }
 
@@ -149,11 +144,7 @@ impl Certificates {
         node: Node,
     ) -> impl Future<Output = ()> + use<> {
         let (this, security) = (self.clone(), security.clone());
-        let sources = Arc::new(Sources {
-            security,
-            clients,
-            peers,
-        });
+        let sources = Arc::new(Sources { security, clients, peers });
         async move {
             let mut filter = FlawFilter::default();
             loop {
@@ -171,12 +162,7 @@ impl Certificates {
 /// Returns the expiry of each file in use, as [`Certificates::expiries`] does. It blocks.
 pub fn check(security: &Security, clients: Option<Acceptor>, peers: Arc<PeerTransport>) -> Vec<Expiry> {
     let security = security.clone();
-    Sources {
-        security,
-        clients,
-        peers,
-    }
-    .check()
+    Sources { security, clients, peers }.check()
 }
 
 /// All that holds a certificate.
@@ -192,13 +178,8 @@ impl Sources {
         let (expiries, now) = (self.check(), wall_time().as_secs().cast_signed());
         let has_expired =
             (expiries.iter()).any(|expiry| expiry.flag.starts_with("peer-") && expiry.not_after <= now);
-        let inspection = Inspection::of(
-            &self.security,
-            self.clients.as_ref(),
-            &self.peers,
-            listed,
-            has_expired,
-        );
+        let inspection =
+            Inspection::of(&self.security, self.clients.as_ref(), &self.peers, listed, has_expired);
         (expiries, inspection)
     }
 
@@ -207,31 +188,16 @@ impl Sources {
         let Security { client, peer, .. } = &self.security;
         let clients = self.clients.as_ref().map(Acceptor::in_use).unwrap_or_default();
         let mut found = vec![
-            clients.first_of_chain(if client.self_signed {
-                "auto-tls"
-            } else {
-                "cert-file"
-            }),
+            clients.first_of_chain(if client.self_signed { "auto-tls" } else { "cert-file" }),
             clients.first_of_bundle("trusted-ca-file", now),
         ];
         // Peers that sign their own certificates accept expired ones.
         if !peer.self_signed || peer.trusted_ca_file.is_some() {
-            let own = if peer.self_signed {
-                "peer-auto-tls"
-            } else {
-                "peer-cert-file"
-            };
-            let dialing = if peer.client_key_pair.is_some() {
-                "peer-client-cert-file"
-            } else {
-                own
-            };
+            let own = if peer.self_signed { "peer-auto-tls" } else { "peer-cert-file" };
+            let dialing = if peer.client_key_pair.is_some() { "peer-client-cert-file" } else { own };
             let in_use = self.peers.in_use();
             for (flag, side) in [(own, in_use.accepting), (dialing, in_use.dialing)] {
-                found.extend([
-                    side.first_of_chain(flag),
-                    side.first_of_bundle("peer-trusted-ca-file", now),
-                ]);
+                found.extend([side.first_of_chain(flag), side.first_of_bundle("peer-trusted-ca-file", now)]);
             }
         }
         let mut found: Vec<_> = found.into_iter().flatten().collect();

@@ -43,11 +43,7 @@ impl Listed {
     pub(super) fn of(node: &Node) -> Self {
         let (mut own, mut others) = (Vec::new(), Vec::new());
         for member in node.members() {
-            let urls = if member.id == node.id() {
-                &mut own
-            } else {
-                &mut others
-            };
+            let urls = if member.id == node.id() { &mut own } else { &mut others };
             urls.extend(member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()));
         }
         Self { own, others }
@@ -129,9 +125,7 @@ impl Inspection {
 impl Flaw {
     /// Whether `flaws` has one of the same flag and kind. The causes may differ, since some quote the time.
     fn is_among(&self, flaws: &[Self]) -> bool {
-        flaws
-            .iter()
-            .any(|other| (other.flag, other.kind) == (self.flag, self.kind))
+        flaws.iter().any(|other| (other.flag, other.kind) == (self.flag, self.kind))
     }
 }
 
@@ -150,13 +144,8 @@ impl FlawFilter {
     /// checks in a row, because a rotation replaces several files one by one.
     pub(super) fn pass(&mut self, inspection: Inspection) -> Vec<Flaw> {
         let Inspection { mut flaws, accepted } = inspection;
-        let is_refused = |flag| {
-            flaws
-                .iter()
-                .any(|flaw| flaw.flag == flag && flaw.kind == FlawKind::Refused)
-        };
-        self.once_accepted
-            .extend(accepted.into_iter().filter(|flag| !is_refused(*flag)));
+        let is_refused = |flag| flaws.iter().any(|flaw| flaw.flag == flag && flaw.kind == FlawKind::Refused);
+        self.once_accepted.extend(accepted.into_iter().filter(|flag| !is_refused(*flag)));
         flaws.retain(|flaw| flaw.kind == FlawKind::Unloadable || self.once_accepted.contains(flaw.flag));
         let mut lasting = flaws.clone();
         lasting.retain(|flaw| flaw.is_among(&self.previous));
@@ -185,11 +174,7 @@ mod tests {
         let mut filter = FlawFilter::default();
         let check = |verdict: char| {
             let mut inspection = Inspection::default();
-            let verdict = if verdict == '+' {
-                Ok(())
-            } else {
-                Err(String::new())
-            };
+            let verdict = if verdict == '+' { Ok(()) } else { Err(String::new()) };
             inspection.add_verdict("peer-cert-file", Some(verdict));
             filter.pass(inspection).len().to_string()
         };

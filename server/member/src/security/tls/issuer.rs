@@ -37,10 +37,7 @@ pub(super) fn check_trusted(trusted: &X509Certificate<'_>, role: Role, now: Unix
     let mut extensions = trusted.extensions().iter();
     // Go does not apply the policy constraints of a trusted certificate.
     let is_policy = |extension: &X509Extension<'_>| {
-        matches!(
-            extension.parsed_extension(),
-            ParsedExtension::PolicyConstraints(_)
-        )
+        matches!(extension.parsed_extension(), ParsedExtension::PolicyConstraints(_))
     };
     match extensions.find(|extension| extension.critical && !is_handled(extension) && !is_policy(extension)) {
         Some(extension) => Err(Defect::CriticalExtension(name_of(&extension.oid))),
@@ -69,10 +66,7 @@ fn check_validity(anchor: &X509Certificate<'_>, now: UnixTime) -> Result<(), Def
     if i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now)) {
         return Ok(());
     }
-    Err(Defect::OutsideValidity {
-        from: validity.not_before.to_string(),
-        to: validity.not_after.to_string(),
-    })
+    Err(Defect::OutsideValidity { from: validity.not_before.to_string(), to: validity.not_after.to_string() })
 }
 
 fn check_basic_constraints(anchor: &X509Certificate<'_>, intermediates: usize) -> Result<(), Defect> {
@@ -95,11 +89,7 @@ fn check_purpose(anchor: &X509Certificate<'_>, role: Role) -> Result<(), Defect>
         Role::Client => (usage.value.client_auth, "client authentication"),
         Role::Server => (usage.value.server_auth, "server authentication"),
     };
-    if listed || usage.value.any {
-        Ok(())
-    } else {
-        Err(Defect::WrongPurpose(purpose))
-    }
+    if listed || usage.value.any { Ok(()) } else { Err(Defect::WrongPurpose(purpose)) }
 }
 
 /// Whether a certificate may mark this extension as critical: those that Go's parser handles, unless they

@@ -58,9 +58,7 @@ fn read(files: &KeyPairFiles, provider: &CryptoProvider) -> Result<CertifiedKey,
         blocks.retain(is_plain);
     }
     let chain: Vec<CertificateDer<'static>> = blocks.into_iter().map(|block| block.der.into()).collect();
-    let leaf = chain
-        .first()
-        .ok_or_else(|| in_certificate(&"no certificate in the file"))?;
+    let leaf = chain.first().ok_or_else(|| in_certificate(&"no certificate in the file"))?;
     let leaf = parse(leaf).map_err(|refusal| in_certificate(&refusal))?;
     check_key(&leaf).map_err(|refusal| in_certificate(&refusal))?;
     let key = read_key(&files.key).map_err(|cause| format!("{key_file}: {cause}"))?;
@@ -69,9 +67,7 @@ fn read(files: &KeyPairFiles, provider: &CryptoProvider) -> Result<CertifiedKey,
         format!("{key_file}: the key is malformed, or is not RSA with two primes, ECDSA or Ed25519")
     })?;
     if key.public_key().as_deref() != Some(leaf.public_key().raw) {
-        return Err(format!(
-            "{certificate_file} and {key_file}: tls: private key does not match public key"
-        ));
+        return Err(format!("{certificate_file} and {key_file}: tls: private key does not match public key"));
     }
     Ok(CertifiedKey::new(chain, key))
 }

@@ -117,19 +117,12 @@ impl Acceptor {
     }
 
     fn new(settings: &TlsSettings, policy: &Policy, protocols: &'static [&[u8]]) -> Result<Self, String> {
-        let pair = settings
-            .key_pair
-            .as_ref()
-            .ok_or("TLS needs a certificate and a key")?;
+        let pair = settings.key_pair.as_ref().ok_or("TLS needs a certificate and a key")?;
         let pair = Arc::new(ReloadedPair::open(pair, policy.provider())?);
         let bundle = settings.trusted_ca_file.iter().cloned().collect();
         let (settings, policy, resolver) = (settings.clone(), policy.clone(), pair.clone());
         let load = move || server_config(&settings, &policy, resolver.clone(), protocols);
-        Ok(Self {
-            config: Arc::new(Reloaded::open("CA bundle", bundle, load)?),
-            pair,
-            client_trust: None,
-        })
+        Ok(Self { config: Arc::new(Reloaded::open("CA bundle", bundle, load)?), pair, client_trust: None })
     }
 
     /// Returns what the open connections of clients are verified against.
@@ -139,18 +132,12 @@ impl Acceptor {
 
     /// Returns the certificates that the next handshake would use.
     fn in_use(&self) -> InUse {
-        InUse {
-            chain: self.pair.chain(),
-            bundle: self.config.current().bundle.clone(),
-        }
+        InUse { chain: self.pair.chain(), bundle: self.config.current().bundle.clone() }
     }
 
     /// Returns why the present files of the key pair, and of the CA bundle, cannot be loaded.
     fn load_errors(&self) -> LoadErrors {
-        LoadErrors {
-            key_pair: self.pair.load_error(),
-            bundle: self.config.load_error(),
-        }
+        LoadErrors { key_pair: self.pair.load_error(), bundle: self.config.load_error() }
     }
 
     /// As [`Self::accept`]. If the client presents a certificate, it must also name `address`.
@@ -209,9 +196,7 @@ fn server_config(
         }
         None => (Vec::new(), Arc::new(NoClientAuth)),
     };
-    let mut config = builder
-        .with_client_cert_verifier(verifier)
-        .with_cert_resolver(pair);
+    let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(pair);
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     if settings.trusted_ca_file.is_some() {
         // A resumed session presents no certificate, so it would outlive the expiry or revocation of its

@@ -54,9 +54,7 @@ fn decode(value: &Any<'_>) -> Option<String> {
     let bytes = value.data;
     // Latin-1 is the first 256 code points, and ASCII is a part of it.
     let latin_1 = |is_allowed: fn(&u8) -> bool| {
-        let characters = bytes
-            .iter()
-            .map(|byte| is_allowed(byte).then_some(char::from(*byte)));
+        let characters = bytes.iter().map(|byte| is_allowed(byte).then_some(char::from(*byte)));
         characters.collect()
     };
     match value.tag() {

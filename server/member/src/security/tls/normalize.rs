@@ -68,10 +68,7 @@ impl<'a> Normalized<'a> {
         };
         let fields = elements(signed)?.into_iter();
         let fields = fields.skip_while(|field| field.starts_with(&[VERSION_TAG]));
-        let mut body: Vec<&[u8]> = [VERSION_3]
-            .into_iter()
-            .chain(fields.take(COPIED_FIELDS))
-            .collect();
+        let mut body: Vec<&[u8]> = [VERSION_3].into_iter().chain(fields.take(COPIED_FIELDS)).collect();
         let validity = body.get_mut(VALIDITY_FIELD);
         let validity = validity.ok_or_else(|| Refusal::unreadable("it has no validity"))?;
         let mut times = elements(validity)?;
@@ -88,11 +85,7 @@ impl<'a> Normalized<'a> {
         if certificate.version() != X509Version::V3 && !certificate.extensions().is_empty() {
             return Err(Refusal::unreadable("it has extensions, but is not version 3"));
         }
-        for extension in certificate
-            .extensions()
-            .iter()
-            .filter(|extension| is_kept(extension, position))
-        {
+        for extension in certificate.extensions().iter().filter(|extension| is_kept(extension, position)) {
             let id = encode(OBJECT_IDENTIFIER, &[extension.oid.as_bytes()]);
             let critical = if extension.critical { TRUE } else { &[] };
             let value = if extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME {
@@ -108,12 +101,7 @@ impl<'a> Normalized<'a> {
         body.push(&extensions);
 
         let body = encode(SEQUENCE, &body);
-        Ok(Self {
-            der: encode(SEQUENCE, &[&body, algorithm, signature]).into(),
-            body,
-            signed,
-            original,
-        })
+        Ok(Self { der: encode(SEQUENCE, &[&body, algorithm, signature]).into(), body, signed, original })
     }
 
     /// The copies of a presented chain, the leaf first. Unreadable intermediates are left out, and so is one
@@ -123,10 +111,7 @@ impl<'a> Normalized<'a> {
         intermediates: &'a [CertificateDer<'a>],
     ) -> Result<Vec<Self>, Refusal> {
         let mut chain = vec![Self::new(leaf, Position::Leaf)?];
-        for copy in intermediates
-            .iter()
-            .filter_map(|der| Self::new(der, Position::Issuer).ok())
-        {
+        for copy in intermediates.iter().filter_map(|der| Self::new(der, Position::Issuer).ok()) {
             if chain.iter().all(|earlier| earlier.body != copy.body) {
                 chain.push(copy);
             }
@@ -201,12 +186,9 @@ mod tests {
 
     #[test]
     fn lengths_are_encoded_in_the_fewest_bytes() {
-        for (length, header) in [
-            (0, &[4, 0][..]),
-            (127, &[4, 127]),
-            (128, &[4, 0x81, 128]),
-            (256, &[4, 0x82, 1, 0]),
-        ] {
+        for (length, header) in
+            [(0, &[4, 0][..]), (127, &[4, 127]), (128, &[4, 0x81, 128]), (256, &[4, 0x82, 1, 0])]
+        {
             let contents = vec![7; length];
             assert_eq!(encode(OCTET_STRING, &[&contents]), [header, &contents].concat());
         }

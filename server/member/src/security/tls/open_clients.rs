@@ -49,17 +49,12 @@ impl ClientTrust {
         // A CA that has been renewed since a handshake was not valid then.
         trust.ignores_ca_dates = true;
         let file = bundle.to_owned();
-        let bundle = Reloaded::open(
-            "trust of open client connections",
-            vec![file.clone()],
-            move || Bundle::read(&file),
-        )?;
+        let bundle = Reloaded::open("trust of open client connections", vec![file.clone()], move || {
+            Bundle::read(&file)
+        })?;
         Ok(Self {
             trust: Arc::new(trust),
-            loaded: watch::Sender::new(Loaded {
-                bundle: bundle.current(),
-                revoked: None,
-            }),
+            loaded: watch::Sender::new(Loaded { bundle: bundle.current(), revoked: None }),
             bundle,
         })
     }
@@ -88,10 +83,7 @@ impl ClientTrust {
 
     /// Returns the changes from now on, for a handshake that is about to begin.
     pub(crate) fn changes(&self) -> Changes {
-        Changes {
-            trust: self.trust.clone(),
-            loaded: self.loaded.subscribe(),
-        }
+        Changes { trust: self.trust.clone(), loaded: self.loaded.subscribe() }
     }
 }
 

@@ -22,13 +22,8 @@ pub(crate) struct Roots<'a> {
 /// Returns the settings of a client without a certificate. The error names a file that cannot be used.
 pub(crate) fn client_config(roots: &Roots<'_>) -> Result<ClientConfig, String> {
     let mut bundle = roots.file.map_or_else(|| Ok(Bundle::empty()), Bundle::read)?;
-    bundle.add_usable(
-        &"AWS_PROXY_CA_CERTIFICATE",
-        roots.pem.unwrap_or_default().as_bytes(),
-    );
-    let system = roots
-        .has_system
-        .then(|| rustls_native_certs::load_native_certs().certs);
+    bundle.add_usable(&"AWS_PROXY_CA_CERTIFICATE", roots.pem.unwrap_or_default().as_bytes());
+    let system = roots.has_system.then(|| rustls_native_certs::load_native_certs().certs);
     for certificate in system.into_iter().flatten() {
         // As in Go, one unusable root does not disable the others.
         let _ = bundle.add(certificate);
@@ -45,8 +40,6 @@ pub(crate) fn client_config(roots: &Roots<'_>) -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(policy.provider())
         .with_protocol_versions(policy.versions())
         .map_err(|error| error.to_string())?;
-    let builder = builder
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     Ok(builder.with_no_client_auth())
 }

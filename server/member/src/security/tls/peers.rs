@@ -93,10 +93,7 @@ impl PeerTransport {
         } else {
             Some(Arc::new(PeerSite {
                 acceptor: Acceptor::for_peers(
-                    &TlsSettings {
-                        revoked_file: None,
-                        ..settings.clone()
-                    },
+                    &TlsSettings { revoked_file: None, ..settings.clone() },
                     policy,
                 )?,
                 revocations: RevocationCheck::open(settings, policy)?,
@@ -125,11 +122,7 @@ impl PeerTransport {
 
     /// Sets `SO_REUSEPORT` on listeners if `reuse_port` is true, and dials from `source` if there is one.
     pub(crate) fn with_socket_options(self, reuse_port: bool, source: Option<IpAddr>) -> Self {
-        Self {
-            reuse_port,
-            source,
-            ..self
-        }
+        Self { reuse_port, source, ..self }
     }
 
     /// Returns the certificates that the next handshake would use.
@@ -139,10 +132,7 @@ impl PeerTransport {
             chain: self.dialing_pair.iter().flat_map(|pair| pair.chain()).collect(),
             bundle: self.dialing.current().bundle.clone(),
         };
-        ByDirection {
-            accepting: accepting.unwrap_or_default(),
-            dialing,
-        }
+        ByDirection { accepting: accepting.unwrap_or_default(), dialing }
     }
 
     /// Returns why the present files of the key pair and of the CA bundle cannot be loaded.
@@ -152,10 +142,7 @@ impl PeerTransport {
             key_pair: self.dialing_pair.as_ref().and_then(|pair| pair.load_error()),
             bundle: self.dialing.load_error(),
         };
-        ByDirection {
-            accepting: accepting.unwrap_or_default(),
-            dialing,
-        }
+        ByDirection { accepting: accepting.unwrap_or_default(), dialing }
     }
 
     /// Verifies this member's certificate as a peer with the same settings would that dials `urls`, of which
@@ -187,9 +174,7 @@ fn client_config(
         .map_err(|error| error.to_string())?;
     let verifier = ServerVerifier::new(settings, policy)?;
     let bundle = Validity::of_all(verifier.trusted());
-    let builder = builder
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match pair {
         Some(pair) => builder.with_client_cert_resolver(pair),
         None => builder.with_no_client_auth(),
@@ -215,10 +200,7 @@ impl PeerTransport {
         }
         let connector = TlsConnector::from(self.dialing.current().config.clone());
         let name = server_name(url)?;
-        let stream = connector
-            .connect(name.clone(), socket)
-            .await
-            .map_err(in_plain_words)?;
+        let stream = connector.connect(name.clone(), socket).await.map_err(in_plain_words)?;
         let peer = Presented::new(stream.get_ref().1.peer_certificates(), Some(name));
         let (reader, writer) = tokio::io::split(stream);
         Ok((self.trust.guard(Box::new(reader), peer), Box::new(writer)))
@@ -244,17 +226,12 @@ impl Transport for PeerTransport {
             if !url.is_tcp() || url.host_without_zone().parse::<IpAddr>().is_ok() {
                 return Err(io::ErrorKind::Unsupported.into());
             }
-            self.connect_to(&url, &url.with_host(address.to_canonical()))
-                .await
+            self.connect_to(&url, &url.with_host(address.to_canonical())).await
         })
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        let site = if self.secure.contains(address) {
-            self.site.clone()
-        } else {
-            None
-        };
+        let site = if self.secure.contains(address) { self.site.clone() } else { None };
         Box::pin(async move {
             let socket = PeerListener::bind(address, self.reuse_port).await?;
             Ok(match site {
@@ -343,11 +320,7 @@ impl PeerSite {
             () = slot.evicted() => None,
             stream = self.handshake(stream, remote, on_revoked) => stream,
         };
-        Some(Secured {
-            stream: stream?,
-            remote,
-            slot,
-        })
+        Some(Secured { stream: stream?, remote, slot })
     }
 
     async fn handshake(
@@ -358,12 +331,7 @@ impl PeerSite {
     ) -> Option<TlsStream<Socket>> {
         let must_name = if self.checks_address { remote } else { None };
         let note = |rejected| self.rejections.note(Endpoint::Peer, remote, &rejected);
-        let stream = self
-            .acceptor
-            .accept_from(stream, must_name)
-            .await
-            .map_err(note)
-            .ok()?;
+        let stream = self.acceptor.accept_from(stream, must_name).await.map_err(note).ok()?;
         if let Some(revocations) = &self.revocations
             && let Err(rejected) = revocations.verify(stream.get_ref().1).await
         {

@@ -55,10 +55,9 @@ impl Verifiers {
             return Ok(());
         };
         match (&peer.dialed, &self.client) {
-            (Some(name), _) => self
-                .server
-                .verify_server_cert(leaf, intermediates, name, &[], peer.at)
-                .map(drop),
+            (Some(name), _) => {
+                self.server.verify_server_cert(leaf, intermediates, name, &[], peer.at).map(drop)
+            }
             (None, Some(client)) => client.verify_client_cert(leaf, intermediates, peer.at).map(drop),
             (None, None) => Ok(()),
         }
@@ -107,13 +106,7 @@ impl PeerTrust {
 
     /// Returns `reader`, which fails once `peer` is no longer trusted.
     pub(super) fn guard(&self, reader: Reader, peer: Presented) -> Reader {
-        Box::new(Guarded {
-            reader,
-            peer,
-            trust: self.clone(),
-            passed: None,
-            checked_at: Instant::now(),
-        })
+        Box::new(Guarded { reader, peer, trust: self.clone(), passed: None, checked_at: Instant::now() })
     }
 }
 
@@ -131,10 +124,7 @@ struct Guarded {
 impl Guarded {
     fn check(&mut self) -> io::Result<()> {
         let current = self.trust.0.current();
-        let has_passed = self
-            .passed
-            .as_ref()
-            .is_some_and(|passed| Arc::ptr_eq(passed, &current));
+        let has_passed = self.passed.as_ref().is_some_and(|passed| Arc::ptr_eq(passed, &current));
         if !has_passed
             && let Some(verifiers) = &*current
             && let Err(error) = verifiers.verify(&self.peer)

@@ -55,10 +55,7 @@ impl Rejections {
             Endpoint::Client => "rejected connection on client endpoint",
             Endpoint::Peer => "rejected connection on peer endpoint",
         };
-        if matches!(
-            error.kind(),
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
-        ) {
+        if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
             tracing::debug!("remote-addr" = remote, "server-name" = server_name, %error, "{line}");
             return;
         }

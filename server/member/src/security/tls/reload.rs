@@ -58,18 +58,8 @@ impl<T> Reloaded<T> {
     ) -> Result<Self, String> {
         // The signs come first, so that a change during the load is noticed.
         let loaded = signs(&files);
-        let state = State {
-            value: Arc::new(load()?),
-            loaded,
-            failed: Vec::new(),
-            error: None,
-        };
-        Ok(Self {
-            what,
-            files,
-            load: Box::new(load),
-            state: Mutex::new(state),
-        })
+        let state = State { value: Arc::new(load()?), loaded, failed: Vec::new(), error: None };
+        Ok(Self { what, files, load: Box::new(load), state: Mutex::new(state) })
     }
 
     /// The newest value that could be loaded. Costs one `stat` per file. A failed load is retried at each
@@ -96,10 +86,7 @@ impl<T> Reloaded<T> {
                     state.failed.clear();
                 }
                 Err(error) if state.failed != signs => {
-                    tracing::warn!(
-                        error,
-                        "failed to reload the {what}; the previous one stays in use"
-                    );
+                    tracing::warn!(error, "failed to reload the {what}; the previous one stays in use");
                     (state.failed, state.error) = (signs, Some(error));
                 }
                 Err(error) => state.error = Some(error),

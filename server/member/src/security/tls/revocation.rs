@@ -24,10 +24,7 @@ pub(super) struct CrlFile {
 
 impl CrlFile {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self {
-            path,
-            cached: Mutex::new(None),
-        }
+        Self { path, cached: Mutex::new(None) }
     }
 
     /// The lists that the file holds at this moment.
@@ -111,10 +108,7 @@ impl Lists {
     pub(super) fn check_presented(&self, certificate: &X509Certificate<'_>) -> Result<(), Refusal> {
         let issuer = Name::of(certificate.issuer())?;
         let has_own = self.0.iter().any(|list| list.issuer == issuer);
-        check(
-            certificate,
-            self.0.iter().filter(|list| !has_own || list.issuer == issuer),
-        )
+        check(certificate, self.0.iter().filter(|list| !has_own || list.issuer == issuer))
     }
 
     /// Checks a certificate of the CA bundle. Without this, the clients of a revoked intermediate CA that is
@@ -185,12 +179,7 @@ mod tests {
         ] {
             assert_eq!(count(parts), Ok(2));
         }
-        for parts in [
-            &[pem, der][..],
-            &[pem, &pem[..90]],
-            &[der, &der[..90]],
-            &[b"text"],
-        ] {
+        for parts in [&[pem, der][..], &[pem, &pem[..90]], &[der, &der[..90]], &[b"text"]] {
             count(parts).unwrap_err();
         }
     }

@@ -35,15 +35,9 @@ impl RevocationCheck {
             let (leaf, intermediates) =
                 chain.ok_or_else(|| io::Error::other("the peer has no certificate"))?;
             let now = UnixTime::since_unix_epoch(wall_time());
-            self.0
-                .current()
-                .verify_client_cert(leaf, intermediates, now)
-                .map(drop)
-                .map_err(io::Error::other)
+            self.0.current().verify_client_cert(leaf, intermediates, now).map(drop).map_err(io::Error::other)
         };
         let server_name = session.server_name().unwrap_or_default().to_owned();
-        explained(verifying)
-            .await
-            .map_err(|error| Rejected { server_name, error })
+        explained(verifying).await.map_err(|error| Rejected { server_name, error })
     }
 }

@@ -41,14 +41,9 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn of(certificate: &X509Certificate<'_>) -> Result<Self, Refusal> {
-        let extension = certificate
-            .subject_alternative_name()
-            .map_err(Refusal::unreadable)?;
+        let extension = certificate.subject_alternative_name().map_err(Refusal::unreadable)?;
         let (mut addresses, mut dns) = (Vec::new(), Vec::new());
-        for name in extension
-            .iter()
-            .flat_map(|extension| &extension.value.general_names)
-        {
+        for name in extension.iter().flat_map(|extension| &extension.value.general_names) {
             match name {
                 GeneralName::DNSName(name) => dns.push(name.to_ascii_lowercase()),
                 GeneralName::IPAddress(bytes) => {
@@ -138,24 +133,14 @@ mod tests {
     fn names() -> Names {
         let names = ["*.etcd", "Plain.example", "::ffff:10.0.0.1"].map(str::to_owned);
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-        let certificate = rcgen::CertificateParams::new(names)
-            .unwrap()
-            .self_signed(&key)
-            .unwrap();
+        let certificate = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap();
         Names::of(&parse(certificate.der()).unwrap()).unwrap()
     }
 
     #[test]
     fn a_wildcard_stands_for_one_label_of_a_host_name() {
         let names = names();
-        for host in [
-            "a.etcd",
-            "A.ETCD.",
-            "*.etcd",
-            "plain.example",
-            "10.0.0.1",
-            "[::ffff:10.0.0.1]",
-        ] {
+        for host in ["a.etcd", "A.ETCD.", "*.etcd", "plain.example", "10.0.0.1", "[::ffff:10.0.0.1]"] {
             assert!(names.cover(host), "{host}");
         }
         for host in ["a.b.etcd", "etcd", ".etcd", "a.plain.example", "10.0.0.2", ""] {

@@ -19,15 +19,9 @@ const DAYS_PER_YEAR: i64 = 365;
 
 /// The pair below `directory` (`cert.pem`, `key.pem`); made for `hosts` and `years` when there is none.
 pub fn self_signed(directory: &Path, hosts: &[String], years: u64) -> Result<KeyPairFiles, String> {
-    let files = KeyPairFiles {
-        certificate: directory.join("cert.pem"),
-        key: directory.join("key.pem"),
-    };
+    let files = KeyPairFiles { certificate: directory.join("cert.pem"), key: directory.join("key.pem") };
     let failed = |cause: &dyn std::fmt::Display| {
-        format!(
-            "cannot generate a self-signed certificate in {}: {cause}",
-            directory.display()
-        )
+        format!("cannot generate a self-signed certificate in {}: {cause}", directory.display())
     };
     let exists = |path: &Path| path.try_exists().map_err(|error| failed(&error));
     if exists(&files.certificate)? && exists(&files.key)? {
@@ -35,11 +29,7 @@ pub fn self_signed(directory: &Path, hosts: &[String], years: u64) -> Result<Key
     }
     let (certificate, key) = generate(hosts, years).map_err(|error| failed(&error))?;
     owner::prepare_directory(directory);
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory)
-        .map_err(|error| failed(&error))?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(|error| failed(&error))?;
     write(&files.key, &key).map_err(|error| failed(&error))?;
     write(&files.certificate, &certificate).map_err(|error| failed(&error))?;
     Ok(files)
@@ -56,18 +46,13 @@ fn generate(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Err
         KeyUsagePurpose::DigitalSignature,
         KeyUsagePurpose::KeyEncipherment,
     ];
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let now = OffsetDateTime::UNIX_EPOCH + wall_time();
-    let days = i64::try_from(years)
-        .unwrap_or(i64::MAX)
-        .saturating_mul(DAYS_PER_YEAR);
+    let days = i64::try_from(years).unwrap_or(i64::MAX).saturating_mul(DAYS_PER_YEAR);
     params.not_before = now;
-    params.not_after = now
-        .checked_add(Duration::days(days))
-        .unwrap_or_else(|| rcgen::date_time_ymd(9999, 12, 31));
+    params.not_after =
+        now.checked_add(Duration::days(days)).unwrap_or_else(|| rcgen::date_time_ymd(9999, 12, 31));
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?;
     Ok((certificate.pem(), key.serialize_pem()))
@@ -75,12 +60,7 @@ fn generate(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Err
 
 fn write(file: &Path, text: &str) -> io::Result<()> {
     owner::prepare_file(file);
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(file)?;
+    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }

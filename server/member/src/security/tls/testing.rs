@@ -92,10 +92,7 @@ pub fn check_chain(leaf: &[u8], intermediates: &[Vec<u8>]) -> bool {
     let is_leaf = signed(leaf) == signed(&chain[0]) && intermediates.iter().any(|der| is_intermediate(der));
     // A CA may authenticate as itself.
     let is_ca = is_intermediate(leaf) || signed(leaf) == signed(&bundle.certificates[0]);
-    assert!(
-        is_leaf || is_ca,
-        "a changed chain was accepted: {leaf:02x?} {intermediates:02x?}"
-    );
+    assert!(is_leaf || is_ca, "a changed chain was accepted: {leaf:02x?} {intermediates:02x?}");
     true
 }
 

@@ -108,10 +108,8 @@ impl Trust {
     ) -> Result<(), Error> {
         let chain = Normalized::chain(presented.leaf, presented.intermediates)?;
         let intermediates: Vec<_> = chain[1..].iter().map(|copy| copy.der.clone()).collect();
-        let algorithms = self.algorithms.all.iter().map(|&algorithm| OverOriginal {
-            algorithm,
-            chain: &chain,
-        });
+        let algorithms =
+            self.algorithms.all.iter().map(|&algorithm| OverOriginal { algorithm, chain: &chain });
         let algorithms: Vec<_> = algorithms.collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|algorithm| algorithm as _).collect();
@@ -145,9 +143,7 @@ fn check_chain(
     chain: &VerifiedPath<'_>,
     copies: &[Normalized<'_>],
     revoked: Option<&Lists>,
-    Presented {
-        leaf, role, mut now, ..
-    }: Presented<'_>,
+    Presented { leaf, role, mut now, .. }: Presented<'_>,
     ignores_ca_dates: bool,
 ) -> Result<(), Refusal> {
     let mut below = vec![parse(leaf)?];
@@ -185,17 +181,12 @@ fn explain(error: &webpki::Error, bundle: &Bundle, presented: Presented<'_>) -> 
         Pki::InvalidSignatureForPublicKey | Pki::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             let trusted = bundle.certificates.iter().filter_map(|der| parse(der).ok());
             let issuers = trusted.filter(|ca| chain.iter().any(|issued| issued.issuer() == ca.subject()));
-            issuers
-                .chain(chain.iter().cloned())
-                .find_map(|ca| check_key(&ca).err())
+            issuers.chain(chain.iter().cloned()).find_map(|ca| check_key(&ca).err())
         }
         Pki::UnsupportedSignatureAlgorithmContext(context) => chain.iter().find_map(|certificate| {
             let algorithm = &certificate.signature_algorithm.algorithm;
             // The identifier starts with the tag and the length of the algorithm's number.
-            let is_meant = context
-                .signature_algorithm_id
-                .get(2..)?
-                .starts_with(algorithm.as_bytes());
+            let is_meant = context.signature_algorithm_id.get(2..)?.starts_with(algorithm.as_bytes());
             is_meant.then(|| Refusal::Signature {
                 subject: certificate.subject().to_string(),
                 algorithm: name_of(algorithm),
@@ -245,10 +236,7 @@ impl Allowed {
 }
 
 fn blame(issuer: &X509Certificate<'_>, defect: Defect) -> Refusal {
-    Refusal::Issuer {
-        subject: issuer.subject().to_string(),
-        defect,
-    }
+    Refusal::Issuer { subject: issuer.subject().to_string(), defect }
 }
 
 /// Converts the common errors of webpki to the variants from which rustls chooses a specific TLS alert.

@@ -61,12 +61,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let role = Role::Client;
-        let presented = Presented {
-            leaf,
-            intermediates,
-            role,
-            now,
-        };
+        let presented = Presented { leaf, intermediates, role, now };
         (self.trust.verify(&self.bundle, presented)).inspect_err(|_| note_refused(leaf))?;
         Ok(ClientCertVerified::assertion())
     }
@@ -108,11 +103,7 @@ pub(super) struct ServerVerifier {
 impl ServerVerifier {
     pub(super) fn new(settings: &TlsSettings, policy: &Policy) -> Result<Self, String> {
         let algorithms = policy.provider().signature_verification_algorithms;
-        let bundle = if settings.self_signed {
-            None
-        } else {
-            settings.trusted_ca_file.as_deref()
-        };
+        let bundle = if settings.self_signed { None } else { settings.trusted_ca_file.as_deref() };
         Ok(Self {
             trust: (!settings.self_signed).then(|| Trust::new(settings, algorithms)),
             bundle: bundle.map(Bundle::read).transpose()?,
@@ -124,9 +115,7 @@ impl ServerVerifier {
     pub(super) fn of(bundle: Option<Bundle>, policy: &Policy) -> Self {
         let algorithms = policy.provider().signature_verification_algorithms;
         Self {
-            trust: bundle
-                .is_some()
-                .then(|| Trust::new(&TlsSettings::default(), algorithms)),
+            trust: bundle.is_some().then(|| Trust::new(&TlsSettings::default(), algorithms)),
             bundle,
             algorithms,
         }
@@ -158,15 +147,7 @@ impl ServerCertVerifier for ServerVerifier {
         if let Some(trust) = &self.trust {
             let bundle = self.bundle.as_ref().unwrap_or_else(|| &bundle::SYSTEM);
             let role = Role::Server;
-            trust.verify(
-                bundle,
-                Presented {
-                    leaf,
-                    intermediates,
-                    role,
-                    now,
-                },
-            )?;
+            trust.verify(bundle, Presented { leaf, intermediates, role, now })?;
             Names::of(&parse(leaf)?)?.check_host(&name.to_str())?;
         }
         Ok(ServerCertVerified::assertion())

@@ -226,8 +226,7 @@ impl Peers {
     /// Returns the most reliable description: one that a quorum has confirmed if there is any, and otherwise
     /// the one with the highest applied index.
     pub(crate) fn newest(&self) -> Option<(&str, &View)> {
-        self.views()
-            .max_by_key(|(_, view)| (view.has_quorum, view.applied))
+        self.views().max_by_key(|(_, view)| (view.has_quorum, view.applied))
     }
 }
 

@@ -117,10 +117,7 @@ pub(crate) enum Remedy {
 }
 
 fn problem(remedy: Remedy, text: impl Into<String>) -> Problem {
-    Problem {
-        text: text.into(),
-        remedy,
-    }
+    Problem { text: text.into(), remedy }
 }
 
 /// Returns what the member does next. After an outcome that changes the facts, it is called again.
@@ -136,11 +133,7 @@ pub(crate) fn decide(facts: &Facts) -> Outcome {
 
 /// Decides for a directory that has Kelson's data. The order of the cases matters: a `--restored` token or
 /// `--force-new-cluster` overrides only the marks that are matched after it.
-fn with_data(
-    Facts {
-        disk, flags, peers, ..
-    }: &Facts,
-) -> Outcome {
+fn with_data(Facts { disk, flags, peers, .. }: &Facts) -> Outcome {
     let refuse = |text: &str| Outcome::Exit(problem(Remedy::OwnDirectoryOrReplace, text));
     match &disk.mark {
         Some(Mark::Removed) if (flags.has_instance && !disk.has_own_instance) || disk.is_due_to_rejoin => {
@@ -179,10 +172,7 @@ fn as_old_copy(disk: &Disk, flags: &Flags, peers: &Peers, text: &str) -> Outcome
     if quorum(peers).next().is_none() {
         // Only the operator can declare a restore. Two members that were started on the wrong volumes, next
         // to a lagging third one, would look exactly like a restored cluster.
-        Outcome::Wait(
-            Reason::OldCopy,
-            problem(Remedy::Restored, format!("{LOOKS_RESTORED} {text}")),
-        )
+        Outcome::Wait(Reason::OldCopy, problem(Remedy::Restored, format!("{LOOKS_RESTORED} {text}")))
     } else if disk.token == Token::Recorded && quorum(peers).any(|view| view.has_resumed) {
         // This member got the token while the others were still running, so it only recorded it. They have
         // been restored with the same token since, so it resumes too.

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use super::*;
 
-const OWN: Identity = Identity {
-    member_id: 2,
-    cluster_id: 9,
-};
+const OWN: Identity = Identity { member_id: 2, cluster_id: 9 };
 
 /// An id that `member add` has given this member.
 const ADDED: u64 = 5;
@@ -22,11 +19,7 @@ fn view(has_quorum: bool, id: Option<u64>, has_run: bool) -> View {
         voters: 3,
         is_by_voter: true,
         has_own_ids: id == Some(OWN.member_id),
-        listing: id.map_or(Listing::Absent, |id| Listing::As {
-            id,
-            is_voter: id == OWN.member_id,
-            has_run,
-        }),
+        listing: id.map_or(Listing::Absent, |id| Listing::As { id, is_voter: id == OWN.member_id, has_run }),
         joining_voters: Vec::new(),
         has_resumed: false,
     }
@@ -35,33 +28,18 @@ fn view(has_quorum: bool, id: Option<u64>, has_run: bool) -> View {
 fn peer_states() -> Vec<PeerState> {
     let own = Some(OWN.member_id);
     let views = [
-        View {
-            applied: 0,
-            ..view(false, own, false)
-        },
+        View { applied: 0, ..view(false, own, false) },
         view(true, own, false),
         view(false, own, true),
         view(true, own, true),
-        View {
-            has_resumed: true,
-            ..view(true, own, true)
-        },
+        View { has_resumed: true, ..view(true, own, true) },
         view(false, Some(ADDED), false),
         view(true, Some(ADDED), false),
         view(false, None, false),
         view(true, None, false),
-        View {
-            cluster_id: 8,
-            ..view(true, Some(ADDED), true)
-        },
-        View {
-            listing: Listing::Unresolved("no such host".into()),
-            ..view(true, None, false)
-        },
-        View {
-            feature_level: 99,
-            ..view(true, Some(ADDED), false)
-        },
+        View { cluster_id: 8, ..view(true, Some(ADDED), true) },
+        View { listing: Listing::Unresolved("no such host".into()), ..view(true, None, false) },
+        View { feature_level: 99, ..view(true, Some(ADDED), false) },
     ];
     let others = [
         PeerState::Silent("refused".into()),
@@ -74,18 +52,8 @@ fn peer_states() -> Vec<PeerState> {
 }
 
 fn peers(states: impl IntoIterator<Item = PeerState>) -> Peers {
-    let all: Vec<_> = states
-        .into_iter()
-        .map(|state| Peer {
-            url: "url".into(),
-            state,
-        })
-        .collect();
-    Peers {
-        own: OWN,
-        listed: all.len() + 1,
-        all,
-    }
+    let all: Vec<_> = states.into_iter().map(|state| Peer { url: "url".into(), state }).collect();
+    Peers { own: OWN, listed: all.len() + 1, all }
 }
 
 /// Returns every choice of `count` of `states`, regardless of order.
@@ -102,24 +70,10 @@ fn choices(states: &[PeerState], count: usize) -> Vec<Vec<PeerState>> {
 }
 
 fn disks() -> Vec<Disk> {
-    let marks = [
-        Mark::Diverged,
-        Mark::RefusedEmpty,
-        Mark::OldCopy,
-        Mark::OtherHistory,
-        Mark::Unreadable,
-    ];
-    let marks = marks
-        .map(|mark| Some(mark("text".into())))
-        .into_iter()
-        .chain([None, Some(Mark::Removed)]);
-    let unmarked = [
-        Data::None,
-        Data::Etcd,
-        Data::HalfAdopted,
-        Data::Unusable("text".into()),
-    ]
-    .map(|data| (data, None));
+    let marks = [Mark::Diverged, Mark::RefusedEmpty, Mark::OldCopy, Mark::OtherHistory, Mark::Unreadable];
+    let marks = marks.map(|mark| Some(mark("text".into()))).into_iter().chain([None, Some(Mark::Removed)]);
+    let unmarked =
+        [Data::None, Data::Etcd, Data::HalfAdopted, Data::Unusable("text".into())].map(|data| (data, None));
     let mut disks = Vec::new();
     for (data, mark) in marks.map(|mark| (Data::Used, mark)).chain(unmarked) {
         let evidence = [Evidence::None, Evidence::Reported, Evidence::Adopted];
@@ -156,22 +110,13 @@ fn all_flags() -> impl Iterator<Item = Flags> {
 /// Calls `check` with all facts, and their outcome. The peers vary only where the decision asks for them.
 fn for_all(peer_counts: &[usize], mut check: impl FnMut(&Facts, &Outcome)) {
     let states = peer_states();
-    let all_peers: Vec<Peers> = peer_counts
-        .iter()
-        .flat_map(|count| choices(&states, *count))
-        .map(peers)
-        .collect();
+    let all_peers: Vec<Peers> =
+        peer_counts.iter().flat_map(|count| choices(&states, *count)).map(peers).collect();
     let mut all = Vec::new();
-    for (disk, flags) in disks()
-        .into_iter()
-        .flat_map(|disk| all_flags().map(move |flags| (disk.clone(), flags)))
+    for (disk, flags) in
+        disks().into_iter().flat_map(|disk| all_flags().map(move |flags| (disk.clone(), flags)))
     {
-        let facts = Facts {
-            disk,
-            flags,
-            peers: None,
-            waited: Duration::ZERO,
-        };
+        let facts = Facts { disk, flags, peers: None, waited: Duration::ZERO };
         let outcome = decide(&facts);
         check(&facts, &outcome);
         let is_distinct = facts.flags.self_add || !facts.disk.has_own_instance;
@@ -180,30 +125,19 @@ fn for_all(peer_counts: &[usize], mut check: impl FnMut(&Facts, &Outcome)) {
     for mut facts in all {
         for (number, peers) in all_peers.iter().enumerate() {
             facts.peers = Some(peers.clone());
-            facts.waited = if number % 2 == 0 {
-                Duration::ZERO
-            } else {
-                RESOLVE_TIMEOUT
-            };
+            facts.waited = if number % 2 == 0 { Duration::ZERO } else { RESOLVE_TIMEOUT };
             check(&facts, &decide(&facts));
         }
     }
 }
 
 fn any_view(facts: &Facts, holds: impl Fn(&View) -> bool) -> bool {
-    facts
-        .peers
-        .iter()
-        .flat_map(Peers::views)
-        .any(|(_, view)| holds(view))
+    facts.peers.iter().flat_map(Peers::views).any(|(_, view)| holds(view))
 }
 
 fn starts(outcome: &Outcome) -> bool {
     use Outcome::{Add, Bootstrap, Force, Join, Replace, Run};
-    matches!(
-        outcome,
-        Run | Force | Bootstrap | Join(_) | Replace { .. } | Add { .. }
-    )
+    matches!(outcome, Run | Force | Bootstrap | Join(_) | Replace { .. } | Add { .. })
 }
 
 #[test]
@@ -212,24 +146,19 @@ fn the_invariants_hold_for_all_facts() {
     let mut outcomes = std::collections::HashSet::new();
     for_all(&[0, 1, 2, 4], |facts, outcome| {
         outcomes.insert(std::mem::discriminant(outcome));
-        let Facts {
-            disk, flags, peers, ..
-        } = facts;
+        let Facts { disk, flags, peers, .. } = facts;
         let has_quorum = any_view(facts, |view| view.has_quorum);
         let has_own_quorum = any_view(facts, |view| view.has_quorum && view.cluster_id == OWN.cluster_id);
-        let is_shown = peers
-            .iter()
-            .flat_map(|peers| &peers.all)
-            .any(|peer| match &peer.state {
-                PeerState::Etcd { knows_member } => *knows_member || !has_quorum,
-                // A joiner believes a quorum over a member that has none.
-                PeerState::Member(view) => {
-                    view.has_own_ids
-                        && matches!(view.listing, Listing::As { has_run: true, .. })
-                        && (view.has_quorum || !has_quorum || !flags.joins())
-                }
-                _ => false,
-            });
+        let is_shown = peers.iter().flat_map(|peers| &peers.all).any(|peer| match &peer.state {
+            PeerState::Etcd { knows_member } => *knows_member || !has_quorum,
+            // A joiner believes a quorum over a member that has none.
+            PeerState::Member(view) => {
+                view.has_own_ids
+                    && matches!(view.listing, Listing::As { has_run: true, .. })
+                    && (view.has_quorum || !has_quorum || !flags.joins())
+            }
+            _ => false,
+        });
         let is_contradicted = matches!(disk.mark, Some(Mark::OldCopy(_) | Mark::OtherHistory(_)));
         let holds = match outcome {
             Outcome::Bootstrap => {
@@ -355,25 +284,14 @@ fn empty(flags: Flags, state: PeerState) -> Facts {
         is_due_to_rejoin: false,
         token: Token::UsedOrAbsent,
     };
-    Facts {
-        disk,
-        flags,
-        peers: Some(peers([state])),
-        waited: Duration::ZERO,
-    }
+    Facts { disk, flags, peers: Some(peers([state])), waited: Duration::ZERO }
 }
 
 /// The example of the module documentation.
 #[test]
 fn a_member_has_lost_its_disk() {
-    let self_heal = Flags {
-        self_heal: true,
-        ..Flags::default()
-    };
-    let mut facts = empty(
-        self_heal,
-        PeerState::Member(view(true, Some(OWN.member_id), true)),
-    );
+    let self_heal = Flags { self_heal: true, ..Flags::default() };
+    let mut facts = empty(self_heal, PeerState::Member(view(true, Some(OWN.member_id), true)));
     let running = facts.peers.take();
     assert!(matches!(decide(&facts), Outcome::Ask));
     facts.peers.clone_from(&running);
@@ -407,29 +325,15 @@ fn a_member_without_data_starts_whenever_that_is_harmless() {
         flags(false, true, false),
         flags(false, true, true),
     );
-    let strict = Flags {
-        strict_bootstrap: true,
-        ..Flags::default()
-    };
+    let strict = Flags { strict_bootstrap: true, ..Flags::default() };
     let (own, member) = (Some(OWN.member_id), PeerState::Member);
     for (flags, state, expected) in [
         (&plain, PeerState::Silent("refused".into()), "Bootstrap"),
         (&plain, member(view(true, own, false)), "Bootstrap"),
-        (
-            &plain,
-            member(View {
-                cluster_id: 8,
-                ..view(true, Some(ADDED), true)
-            }),
-            "Bootstrap",
-        ),
+        (&plain, member(View { cluster_id: 8, ..view(true, Some(ADDED), true) }), "Bootstrap"),
         (&existing, member(view(true, Some(ADDED), false)), "Join"),
         (&existing, member(view(false, own, false)), "Join"),
-        (
-            &existing,
-            member(view(false, Some(ADDED), false)),
-            "Wait(NoQuorum",
-        ),
+        (&existing, member(view(false, Some(ADDED), false)), "Wait(NoQuorum"),
         (&existing, member(view(true, None, false)), "Exit"),
         (&healing, PeerState::Silent("refused".into()), "Bootstrap"),
         (&healing, member(view(true, Some(ADDED), false)), "Join"),
@@ -456,30 +360,14 @@ fn a_member_without_data_starts_whenever_that_is_harmless() {
 #[test]
 fn a_token_waits_for_an_election_and_takes_effect_once_the_others_have_resumed() {
     let own = |has_quorum, has_resumed| {
-        PeerState::Member(View {
-            has_resumed,
-            ..view(has_quorum, Some(OWN.member_id), true)
-        })
+        PeerState::Member(View { has_resumed, ..view(has_quorum, Some(OWN.member_id), true) })
     };
-    let learner = PeerState::Member(View {
-        is_by_voter: false,
-        ..view(false, Some(OWN.member_id), true)
-    });
+    let learner = PeerState::Member(View { is_by_voter: false, ..view(false, Some(OWN.member_id), true) });
     let old_copy = Some(Mark::OldCopy("text".into()));
     for (token, mark, states, expected) in [
         (Token::New, None, vec![learner.clone(), learner], "Resume"),
-        (
-            Token::New,
-            None,
-            vec![own(false, false), own(false, false)],
-            "Wait",
-        ),
-        (
-            Token::New,
-            None,
-            vec![own(false, false), own(false, true)],
-            "Resume",
-        ),
+        (Token::New, None, vec![own(false, false), own(false, false)], "Wait"),
+        (Token::New, None, vec![own(false, false), own(false, true)], "Resume"),
         (Token::Recorded, old_copy.clone(), vec![own(true, true)], "Resume"),
         (Token::UsedOrAbsent, old_copy, vec![own(true, true)], "Exit"),
     ] {
@@ -499,26 +387,14 @@ fn the_suggested_command_is_quoted() {
         peer_urls: "http://[::1]:2".into(),
         ..Flags::default()
     };
-    let outcome = format!(
-        "{:?}",
-        decide(&empty(flags, PeerState::Member(view(true, None, false))))
-    );
-    assert!(
-        outcome.contains("member add 'b; reboot' --peer-urls='http://[::1]:2'`"),
-        "{outcome}"
-    );
+    let outcome = format!("{:?}", decide(&empty(flags, PeerState::Member(view(true, None, false)))));
+    assert!(outcome.contains("member add 'b; reboot' --peer-urls='http://[::1]:2'`"), "{outcome}");
 }
 
 #[test]
 fn a_new_replica_joins_only_as_a_learner() {
-    let joining = |has_quorum| View {
-        joining_voters: vec![ADDED],
-        ..view(has_quorum, Some(ADDED), false)
-    };
-    let beside_a_joiner = View {
-        joining_voters: vec![ADDED + 1],
-        ..view(true, Some(ADDED), false)
-    };
+    let joining = |has_quorum| View { joining_voters: vec![ADDED], ..view(has_quorum, Some(ADDED), false) };
+    let beside_a_joiner = View { joining_voters: vec![ADDED + 1], ..view(true, Some(ADDED), false) };
     let voter = |has_quorum, has_run| view(has_quorum, Some(OWN.member_id), has_run);
     for (view, replica, self_heal, expected) in [
         (beside_a_joiner, true, false, "Join"),
@@ -536,21 +412,12 @@ fn a_new_replica_joins_only_as_a_learner() {
             disk: Disk {
                 data: Data::None,
                 mark: None,
-                cluster: if view.knows_member() {
-                    Evidence::Reported
-                } else {
-                    Evidence::None
-                },
+                cluster: if view.knows_member() { Evidence::Reported } else { Evidence::None },
                 has_own_instance: false,
                 is_due_to_rejoin: false,
                 token: Token::UsedOrAbsent,
             },
-            flags: Flags {
-                joins_existing: true,
-                replica,
-                self_heal,
-                ..Flags::default()
-            },
+            flags: Flags { joins_existing: true, replica, self_heal, ..Flags::default() },
             peers: Some(peers([PeerState::Member(view)])),
             waited: Duration::ZERO,
         };

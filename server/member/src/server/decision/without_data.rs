@@ -88,50 +88,27 @@ fn as_initial_member(facts: &Facts, peers: &Peers) -> Outcome {
         return wait_for_etcd_peer(peers).unwrap_or_else(|| bootstrap(facts, peers));
     }
     let text = lost_state(peers.own.member_id, "a peer", "this data directory was empty");
-    let text = if flags.forces {
-        format!("{CANNOT_FORCE}: {text}")
-    } else {
-        text
-    };
+    let text = if flags.forces { format!("{CANNOT_FORCE}: {text}") } else { text };
     Outcome::Exit(problem(Remedy::OwnDirectoryOrReplace, text))
 }
 
 /// Returns a wait if a peer has etcd's data. An empty Kelson member cannot join that peer's cluster, and must
 /// not bootstrap a second cluster next to it.
 fn wait_for_etcd_peer(peers: &Peers) -> Option<Outcome> {
-    let peer = peers
-        .all
-        .iter()
-        .find(|peer| matches!(peer.state, PeerState::Etcd { .. }))?;
+    let peer = peers.all.iter().find(|peer| matches!(peer.state, PeerState::Etcd { .. }))?;
     let text = format!(
         "{} has etcd's data, and this data directory is empty. Start this member on etcd's data directory. If a new \
          cluster is wanted, stop that peer and empty its data directory",
         peer.url
     );
-    Some(Outcome::Wait(
-        Reason::PeerRunsEtcd,
-        problem(Remedy::OwnDirectoryOrReplace, text),
-    ))
+    Some(Outcome::Wait(Reason::PeerRunsEtcd, problem(Remedy::OwnDirectoryOrReplace, text)))
 }
 
 /// Turns a wait into an exit once etcd would have given up, or at once if there is no peer to ask. A member
 /// with `--self-heal` waits indefinitely.
 fn exit_after_timeout(Facts { flags, waited, .. }: &Facts, peers: &Peers, outcome: Outcome) -> Outcome {
-    let is_resolving = matches!(
-        peers.newest(),
-        Some((
-            _,
-            View {
-                listing: Listing::Unresolved(_),
-                ..
-            }
-        ))
-    );
-    let timeout = if is_resolving {
-        RESOLVE_TIMEOUT
-    } else {
-        JOIN_TIMEOUT
-    };
+    let is_resolving = matches!(peers.newest(), Some((_, View { listing: Listing::Unresolved(_), .. })));
+    let timeout = if is_resolving { RESOLVE_TIMEOUT } else { JOIN_TIMEOUT };
     match outcome {
         Outcome::Wait(_, problem) if !flags.self_heal && (peers.all.is_empty() || *waited >= timeout) => {
             Outcome::Exit(problem)
@@ -144,11 +121,7 @@ fn exit_after_timeout(Facts { flags, waited, .. }: &Facts, peers: &Peers, outcom
 /// `--self-heal`.
 fn as_joiner(facts: &Facts, peers: &Peers) -> Outcome {
     let has_quorum = peers.views().any(|(_, view)| view.has_quorum);
-    let wait_for_etcd = if has_quorum {
-        None
-    } else {
-        wait_for_etcd_peer(peers)
-    };
+    let wait_for_etcd = if has_quorum { None } else { wait_for_etcd_peer(peers) };
     let outcome = match (wait_for_etcd, peers.newest()) {
         (Some(wait), _) => wait,
         (None, Some((url, view))) => in_cluster(facts, peers, url, view),
@@ -203,20 +176,13 @@ fn bootstrap(facts: &Facts, peers: &Peers) -> Outcome {
 
 /// Returns a wait whose text has the peers' states between `before` and `after`.
 fn wait_for_peers(peers: &Peers, before: &str, after: &str) -> Outcome {
-    let states: Vec<String> = peers
-        .all
-        .iter()
-        .map(|peer| format!("{}: {}", peer.url, peer.state))
-        .collect();
+    let states: Vec<String> = peers.all.iter().map(|peer| format!("{}: {}", peer.url, peer.state)).collect();
     let states = if states.is_empty() {
         "--initial-cluster lists no other member".to_owned()
     } else {
         states.join("; ")
     };
-    Outcome::Wait(
-        Reason::NoPeer,
-        problem(Remedy::StartPeers, format!("{before} ({states}){after}")),
-    )
+    Outcome::Wait(Reason::NoPeer, problem(Remedy::StartPeers, format!("{before} ({states}){after}")))
 }
 
 /// Decides from `view`, the description of a running cluster that the peer at `url` has given.
@@ -244,11 +210,7 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
     // that.
     let may_add = flags.self_add && !disk.has_own_instance;
     let (member_id, is_voter, has_run) = match &view.listing {
-        Listing::As {
-            id,
-            is_voter,
-            has_run,
-        } => (*id, *is_voter, *has_run),
+        Listing::As { id, is_voter, has_run } => (*id, *is_voter, *has_run),
         Listing::Absent if may_add && view.has_quorum => return Outcome::Add { url, cluster_id },
         Listing::Absent if may_add => {
             let text = "the cluster has no quorum, so this member cannot add itself yet";
@@ -267,10 +229,7 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
     if flags.replica && !has_run && (is_voter || view.joining_voters.contains(&member_id)) {
         return exit_or_wait(Reason::NotAMember, listed_as_voter(facts, member_id));
     }
-    let listed = Identity {
-        member_id,
-        cluster_id,
-    };
+    let listed = Identity { member_id, cluster_id };
     // Once the cluster is known to exist, only a quorum can let this member in, because a single peer may
     // have lost its data too.
     let may_be_new = disk.cluster == Evidence::None;
@@ -288,11 +247,7 @@ fn in_cluster(facts: &Facts, peers: &Peers, url: &str, view: &View) -> Outcome {
                 "member {member_id:x} has already been bootstrapped, but this data directory is empty. Start it on the data \
                  directory that it last ran on. If that is lost, {}{}",
                 replacement_steps(member_id),
-                if flags.replica {
-                    ". Add a replica with --learner"
-                } else {
-                    ""
-                }
+                if flags.replica { ". Add a replica with --learner" } else { "" }
             );
             exit_or_wait(Reason::NoQuorum, problem(Remedy::OwnDirectoryOrReplace, text))
         }

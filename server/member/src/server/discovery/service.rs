@@ -65,10 +65,7 @@ pub(super) async fn members(config: &Config, service: &Service) -> Result<String
             Ok(members) => return Ok(members),
             Err(Failure::Final(cause)) => return Err(cause),
             Err(Failure::Transient(error)) => {
-                warn!(
-                    endpoint = url.as_str(),
-                    error, "retry connecting to discovery service"
-                );
+                warn!(endpoint = url.as_str(), error, "retry connecting to discovery service");
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -109,9 +106,7 @@ impl Registry {
                 continue;
             }
             if members.len() == size {
-                let values = members
-                    .iter()
-                    .map(|member| String::from_utf8_lossy(member.value.trim_ascii()));
+                let values = members.iter().map(|member| String::from_utf8_lossy(member.value.trim_ascii()));
                 return Ok(values.collect::<Vec<_>>().join(","));
             }
             if std::mem::replace(&mut logged, members.len()) != members.len() {
@@ -130,8 +125,7 @@ impl Registry {
         let refuse = |why: &str| Failure::Final(format!("discovery: size key {why}"));
         let value = &found.first().ok_or_else(|| refuse("not found"))?.value;
         let size = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-        size.filter(|size| (1..=SIZE_MAX).contains(size))
-            .ok_or_else(|| refuse("is bad"))
+        size.filter(|size| (1..=SIZE_MAX).contains(size)).ok_or_else(|| refuse("is bad"))
     }
 
     /// Returns up to `size` well-formed registrations, the oldest first.
@@ -154,8 +148,6 @@ impl Registry {
         let mut kv = KvClient::new(self.client.channel());
         let response = self.client.call(kv.range(self.client.request(range))).await?;
         let found = response.kvs.into_iter().map(KeyValue::decode);
-        found
-            .collect::<Result<_, _>>()
-            .map_err(|error| Failure::Transient(error.to_string()))
+        found.collect::<Result<_, _>>().map_err(|error| Failure::Transient(error.to_string()))
     }
 }

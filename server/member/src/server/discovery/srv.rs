@@ -81,10 +81,7 @@ async fn attempt(config: &Config, domain: &str, suffix: &str) -> Result<String, 
     let (name, own) = (config.name.clone(), config.cluster.advertise_peer_urls.clone());
     let members = spawn_blocking(move || label(&name, &own, &urls)).await;
     let Some(members) = members.map_err(|error| error.to_string())? else {
-        failures.insert(
-            0,
-            format!("cannot find local etcd member {:?} in SRV records", config.name),
-        );
+        failures.insert(0, format!("cannot find local etcd member {:?} in SRV records", config.name));
         return Err(failures.join("; "));
     };
     // Some name servers refuse a name that they do not have.
@@ -103,9 +100,7 @@ fn label(name: &str, own: &[Url], urls: &BTreeSet<Url>) -> Option<String> {
     };
     let (ours, others): (Vec<_>, Vec<_>) = urls.iter().partition(|url| is_own(url));
     let entries = ours.iter().map(|url| format!("{name}={url}"));
-    let entries: Vec<_> = entries
-        .chain(others.iter().map(|url| format!("{url}={url}")))
-        .collect();
+    let entries: Vec<_> = entries.chain(others.iter().map(|url| format!("{url}={url}"))).collect();
     (!ours.is_empty()).then(|| entries.join(","))
 }
 
@@ -117,10 +112,8 @@ mod tests {
     async fn a_partial_lookup_is_completed_unless_the_name_server_hangs() {
         let url = |text| vec![Url::parse(text).unwrap()];
         for (delay_ms, expected) in [(10, (2, 0)), (10_000, (1, 1))] {
-            let mut answers = vec![
-                (url("https://a:2380"), vec![]),
-                (url("http://b:2380"), vec!["no answer".to_owned()]),
-            ];
+            let mut answers =
+                vec![(url("https://a:2380"), vec![]), (url("http://b:2380"), vec!["no answer".to_owned()])];
             let (urls, failures) = look_up_whole(|| {
                 let answer = answers.pop().unwrap();
                 async move {

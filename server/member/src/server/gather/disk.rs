@@ -19,10 +19,8 @@ use crate::server::decision::{Data, Disk, Evidence, Mark, Token};
 /// Returns the facts about a directory that must not be claimed yet, or `None` for any other directory. It
 /// changes nothing.
 pub(in crate::server) fn before_claim(config: &Config) -> Option<Disk> {
-    let (mut cluster, has_member) = (
-        Evidence::None,
-        config.data_dir.join("member").symlink_metadata().is_ok(),
-    );
+    let (mut cluster, has_member) =
+        (Evidence::None, config.data_dir.join("member").symlink_metadata().is_ok());
     let data = if let Err(fault) = restore::refuse_unfinished(&config.data_dir) {
         Data::Unusable(fault.to_string())
     } else if is_bbolt(&adoption::etcd_paths(config).0).unwrap_or(false) {
@@ -55,10 +53,7 @@ pub(in crate::server) fn claimed(config: &Config, data_dir: &DataDir) -> Result<
         false if marks.is_cluster_known()? => Evidence::Reported,
         false => Evidence::None,
     };
-    let instance = config
-        .self_add
-        .as_ref()
-        .map(|self_add| marks.has_instance(&self_add.instance));
+    let instance = config.self_add.as_ref().map(|self_add| marks.has_instance(&self_add.instance));
     let token = match (&config.restored, marks.token()?) {
         (None, _) => Token::UsedOrAbsent,
         (Some(given), Some(seen)) if *given == seen.value && seen.has_resumed => Token::UsedOrAbsent,
@@ -69,11 +64,7 @@ pub(in crate::server) fn claimed(config: &Config, data_dir: &DataDir) -> Result<
         data: if is_used { Data::Used } else { Data::None },
         mark: if is_used { mark(config)? } else { None },
         // Mutant: a waiting member bootstraps a cluster when its peer stops responding.
-        cluster: if mutant!("waiter-bootstraps") {
-            Evidence::None
-        } else {
-            cluster
-        },
+        cluster: if mutant!("waiter-bootstraps") { Evidence::None } else { cluster },
         has_own_instance: instance.transpose()? == Some(true),
         is_due_to_rejoin: false,
         token,
@@ -115,9 +106,7 @@ fn mark(config: &Config) -> Result<Option<Mark>, Fault> {
     };
     let mark = match records {
         Records { was_empty: true, .. } => Mark::RefusedEmpty,
-        Records {
-            is_old_copy: true, ..
-        } => Mark::OldCopy,
+        Records { is_old_copy: true, .. } => Mark::OldCopy,
         _ => Mark::OtherHistory,
     };
     Ok((records.refusal).map(|refusal| mark(format!("{}: {refusal}", member.display()))))

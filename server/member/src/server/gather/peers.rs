@@ -56,16 +56,10 @@ impl PeerProbe {
         former_peers: &[String],
     ) -> Self {
         let urls_where = |is_own: bool| {
-            let members = initial
-                .members
-                .iter()
-                .filter(|member| (member.id == initial.member_id) == is_own);
+            let members = initial.members.iter().filter(|member| (member.id == initial.member_id) == is_own);
             members.flat_map(|member| member.peer_urls.clone()).collect()
         };
-        let own = Identity {
-            member_id: initial.member_id,
-            cluster_id: initial.cluster_id,
-        };
+        let own = Identity { member_id: initial.member_id, cluster_id: initial.cluster_id };
         let mut probe = Self {
             peer_urls: urls_where(true),
             listed: initial.members.len(),
@@ -89,19 +83,8 @@ impl PeerProbe {
     }
 
     fn new(config: &Config, own: Identity, urls: Vec<String>, mut seeds: Vec<String>) -> Self {
-        let peer_urls: Vec<String> = config
-            .cluster
-            .advertise_peer_urls
-            .iter()
-            .map(Url::to_string)
-            .collect();
-        seeds.extend(
-            config
-                .self_add
-                .iter()
-                .flat_map(|self_add| &self_add.seeds)
-                .map(Url::to_string),
-        );
+        let peer_urls: Vec<String> = config.cluster.advertise_peer_urls.iter().map(Url::to_string).collect();
+        seeds.extend(config.self_add.iter().flat_map(|self_add| &self_add.seeds).map(Url::to_string));
         seeds.retain(|seed| !urls.contains(seed) && !peer_urls.contains(seed));
         seeds.sort();
         seeds.dedup();
@@ -133,13 +116,8 @@ impl PeerProbe {
             let state = state.unwrap_or_else(|error| PeerState::Silent(error.to_string()));
             Peer { url, state }
         };
-        let mut requests: FuturesUnordered<_> = self
-            .urls
-            .iter()
-            .chain(&self.seeds)
-            .cloned()
-            .map(request)
-            .collect();
+        let mut requests: FuturesUnordered<_> =
+            self.urls.iter().chain(&self.seeds).cloned().map(request).collect();
         let mut all = Vec::new();
         while let Some(peer) = requests.next().await {
             let has_quorum = matches!(&peer.state, PeerState::Member(view) if view.has_quorum);
@@ -151,11 +129,7 @@ impl PeerProbe {
             }
         }
         all.sort_by(|one, other| one.url.cmp(&other.url));
-        Peers {
-            own: self.own,
-            listed: self.listed,
-            all,
-        }
+        Peers { own: self.own, listed: self.listed, all }
     }
 
     /// Returns what runs at `url`, or the error of Kelson's request if neither Kelson nor etcd responds.
@@ -165,9 +139,7 @@ impl PeerProbe {
     async fn state_at(&self, transport: &dyn Transport, url: &str) -> io::Result<PeerState> {
         let identified = CancellationToken::new();
         let as_kelson = async {
-            let result = identified
-                .run_until_cancelled(self.kelson_at(transport, url))
-                .await?;
+            let result = identified.run_until_cancelled(self.kelson_at(transport, url)).await?;
             // After a failure, the peer may still turn out to be etcd.
             if result.is_ok() {
                 identified.cancel();
@@ -194,9 +166,9 @@ impl PeerProbe {
             member.id == self.own.member_id || member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
         };
         match members.iter().find(is_own) {
-            Some(member) => PeerState::Etcd {
-                knows_member: member.id == self.own.member_id && member.has_started(),
-            },
+            Some(member) => {
+                PeerState::Etcd { knows_member: member.id == self.own.member_id && member.has_started() }
+            }
             None => PeerState::Silent("it runs etcd, in a cluster without this member".to_owned()),
         }
     }
@@ -207,10 +179,7 @@ impl PeerProbe {
             // A member that has not converted etcd's data yet closes the connection on that request. It
             // responds only to the request of the adoption protocol.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                let reply = exchange::ask(transport, url, None)
-                    .await
-                    .ok()
-                    .filter(|reply| reply.is_waiting);
+                let reply = exchange::ask(transport, url, None).await.ok().filter(|reply| reply.is_waiting);
                 let knows_member = reply.ok_or(error)?.voters.contains(&self.own.member_id);
                 return Ok(PeerState::Etcd { knows_member });
             }
@@ -230,10 +199,7 @@ impl PeerProbe {
 
     fn view_of(&self, url: &str, cluster: &ClusterReply) -> View {
         let mut voters = cluster.members.iter().filter(|member| member.is_voter);
-        let has_own_id = cluster
-            .members
-            .iter()
-            .any(|member| member.id == self.own.member_id);
+        let has_own_id = cluster.members.iter().any(|member| member.id == self.own.member_id);
         View {
             cluster_id: cluster.cluster_id,
             has_quorum: cluster.is_current,
@@ -286,10 +252,8 @@ impl PeerProbe {
         }
 
         if self.self_heal {
-            let by_name: Vec<_> = members
-                .iter()
-                .filter(|member| member.name == self.name && member.has_run)
-                .collect();
+            let by_name: Vec<_> =
+                members.iter().filter(|member| member.name == self.name && member.has_run).collect();
             if let [member] = by_name[..] {
                 return listing(member);
             }
@@ -308,10 +272,7 @@ mod tests {
     fn a_member_finds_itself_by_url_by_address_or_by_name() {
         let flags = ["--name=b", "--initial-advertise-peer-urls=http://127.0.0.1:2"].map(str::to_owned);
         let config = Config::load(&flags, &[], || None).unwrap().0;
-        let own = Identity {
-            member_id: 2,
-            cluster_id: 9,
-        };
+        let own = Identity { member_id: 2, cluster_id: 9 };
         for (self_heal, self_add, url, has_run, is_found) in [
             (false, false, "http://127.0.0.1:2", false, true),
             (false, false, "http://127.0.0.1:02", false, true),
@@ -320,22 +281,12 @@ mod tests {
             (true, false, "http://127.0.0.1:3", true, true),
             (true, false, "http://127.0.0.1:3", false, false),
         ] {
-            let probe = PeerProbe {
-                self_heal,
-                self_add,
-                ..PeerProbe::new(&config, own, Vec::new(), Vec::new())
-            };
-            let member = ClusterMember {
-                id: 5,
-                name: "b".into(),
-                urls: vec![url.into()],
-                is_voter: true,
-                has_run,
-            };
-            let listing = probe.listing_in(&ClusterReply {
-                members: vec![member],
-                ..ClusterReply::default()
-            });
+            let probe =
+                PeerProbe { self_heal, self_add, ..PeerProbe::new(&config, own, Vec::new(), Vec::new()) };
+            let member =
+                ClusterMember { id: 5, name: "b".into(), urls: vec![url.into()], is_voter: true, has_run };
+            let listing =
+                probe.listing_in(&ClusterReply { members: vec![member], ..ClusterReply::default() });
             assert_eq!(
                 matches!(listing, Listing::As { id: 5, .. }),
                 is_found,

@@ -46,9 +46,7 @@ impl FanOut {
     pub fn new(watchers: usize, keys: usize, streams: usize, value_bytes: usize) -> Self {
         let mut fan_out = Self {
             hub: Hub::new(IDENTITY, 1),
-            send_queues: (0..streams)
-                .map(|_| Arc::new(SendQueue::new(Arc::default())))
-                .collect(),
+            send_queues: (0..streams).map(|_| Arc::new(SendQueue::new(Arc::default()))).collect(),
             revision: 1,
             value: Bytes::from(vec![b'v'; value_bytes]),
         };
@@ -56,13 +54,9 @@ impl FanOut {
             fan_out.hub.open(stream as StreamId, send_queue.clone());
         }
         for watcher in 0..watchers {
-            let create = WatchCreateRequest {
-                key: key(watcher % keys),
-                ..WatchCreateRequest::default()
-            };
-            let request = Request::Client(WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create)),
-            });
+            let create = WatchCreateRequest { key: key(watcher % keys), ..WatchCreateRequest::default() };
+            let request =
+                Request::Client(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
             let stream = (watcher % streams) as StreamId;
             fan_out.hub.request(stream, request, None, fan_out.present());
             fan_out.take();
@@ -90,21 +84,13 @@ impl FanOut {
             kv: pair.encode_to_vec().into(),
             previous: None,
         };
-        let batch = EventBatch {
-            revision: self.revision,
-            events: vec![event],
-        };
-        self.hub
-            .applied(&batch, self.present(), &NoPast)
-            .expect("nothing is read");
+        let batch = EventBatch { revision: self.revision, events: vec![event] };
+        self.hub.applied(&batch, self.present(), &NoPast).expect("nothing is read");
         self.take()
     }
 
     fn present(&self) -> Present {
-        Present {
-            revision: self.revision,
-            term: TERM,
-        }
+        Present { revision: self.revision, term: TERM }
     }
 
     fn take(&self) -> usize {

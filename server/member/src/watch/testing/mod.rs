@@ -40,14 +40,8 @@ fn step(choose: &mut impl FnMut(usize) -> Option<usize>) -> Option<Step> {
                 _ => 0,
             },
         },
-        12 => Step::Cancel {
-            client: number(CLIENTS),
-            nth: number(8),
-        },
-        13..18 => Step::Take {
-            client: number(CLIENTS),
-            count: 1 + number(4),
-        },
+        12 => Step::Cancel { client: number(CLIENTS), nth: number(8) },
+        13..18 => Step::Take { client: number(CLIENTS), count: 1 + number(4) },
         18 => Step::Compact(number(8) as u64),
         19..21 => Step::Progress(number(CLIENTS)),
         21 => Step::Tick(number(CLIENTS)),
@@ -60,12 +54,7 @@ fn step(choose: &mut impl FnMut(usize) -> Option<usize>) -> Option<Step> {
 }
 
 fn writes(number: &mut impl FnMut(usize) -> usize) -> Vec<Write> {
-    (0..=number(3))
-        .map(|_| Write {
-            key: number(KEYS.len()),
-            put: number(10) < 7,
-        })
-        .collect()
+    (0..=number(3)).map(|_| Write { key: number(KEYS.len()), put: number(10) < 7 }).collect()
 }
 
 fn start(number: &mut impl FnMut(usize) -> usize) -> Start {

@@ -11,15 +11,8 @@ pub(crate) const CLIENTS: usize = 2;
 pub(crate) const KEYS: [&str; 4] = ["a", "b", "ba", "c"];
 
 /// (key, range end): single keys, a prefix, an open end, everything, nothing.
-pub(crate) const RANGES: [(&str, &[u8]); 7] = [
-    ("a", b""),
-    ("ba", b""),
-    ("b", b"c"),
-    ("b", &[0]),
-    ("", &[0]),
-    ("a", b"z"),
-    ("c", b"b"),
-];
+pub(crate) const RANGES: [(&str, &[u8]); 7] =
+    [("a", b""), ("ba", b""), ("b", b"c"), ("b", &[0]), ("", &[0]), ("a", b"z"), ("c", b"b")];
 
 /// A put or a delete, by the number of its key.
 #[derive(Clone, Copy, Debug)]
@@ -78,10 +71,7 @@ pub(crate) struct Play {
 
 impl Play {
     pub(crate) fn new(store: Chronicle, responses_max: usize) -> Self {
-        Self {
-            world: World::new(store, CLIENTS, responses_max),
-            values: 0,
-        }
+        Self { world: World::new(store, CLIENTS, responses_max), values: 0 }
     }
 
     pub(crate) fn step(&mut self, step: Step) {
@@ -90,15 +80,7 @@ impl Play {
                 let changes = self.changes(&writes);
                 self.world.store.apply(&changes);
             }
-            Step::Create {
-                client,
-                range,
-                start,
-                filters,
-                prev_kv,
-                progress_notify,
-                watch_id,
-            } => {
+            Step::Create { client, range, start, filters, prev_kv, progress_notify, watch_id } => {
                 let (key, range_end) = RANGES[range];
                 let create = WatchCreateRequest {
                     key: Bytes::from_static(key.as_bytes()),

@@ -30,10 +30,7 @@ use crate::watch::send_queue::SendQueue;
 use crate::watch::source::{Present, Source};
 use crate::watch::stream::{Request, StreamId};
 
-pub(crate) const IDENTITY: Identity = Identity {
-    cluster_id: 11,
-    member_id: 22,
-};
+pub(crate) const IDENTITY: Identity = Identity { cluster_id: 11, member_id: 22 };
 pub(crate) const TERM: u64 = 33;
 
 /// One change.
@@ -130,10 +127,7 @@ impl Inner {
         if events.is_empty() {
             return None;
         }
-        let batch = EventBatch {
-            revision: main,
-            events,
-        };
+        let batch = EventBatch { revision: main, events };
         self.batches.push(batch.clone());
         Some(batch)
     }
@@ -144,9 +138,7 @@ impl Inner {
         let mod_revision = i64::try_from(revision.main).expect("small");
         let pair = mvccpb::KeyValue {
             key: key.clone(),
-            create_revision: former
-                .as_ref()
-                .map_or(mod_revision, |(pair, _)| pair.create_revision),
+            create_revision: former.as_ref().map_or(mod_revision, |(pair, _)| pair.create_revision),
             mod_revision,
             version: former.as_ref().map_or(1, |(pair, _)| pair.version + 1),
             value: Bytes::from(value.to_owned()),
@@ -174,13 +166,7 @@ impl Inner {
         previous: Option<Revision>,
     ) -> Event {
         self.rows.insert(revision, pair.clone());
-        Event {
-            kind,
-            revision,
-            key: pair.key.clone(),
-            kv: pair.encode_to_vec().into(),
-            previous,
-        }
+        Event { kind, revision, key: pair.key.clone(), kv: pair.encode_to_vec().into(), previous }
     }
 
     /// Whether a later row at or below the compact revision makes this one forgettable.
@@ -189,9 +175,7 @@ impl Inner {
             return true;
         };
         let newer = self.rows.range(revision..).skip(1);
-        newer
-            .take_while(|(at, _)| at.main <= self.compacted)
-            .any(|(_, row)| row.key == pair.key)
+        newer.take_while(|(at, _)| at.main <= self.compacted).any(|(_, row)| row.key == pair.key)
     }
 
     /// The pair before a whole revision, as etcd's `prev_kv` shows it.
@@ -201,11 +185,7 @@ impl Inner {
             return None;
         }
         let main = u64::try_from(kv.mod_revision).expect("positive");
-        let (_, row) = self
-            .rows
-            .range(..Revision::new(main, 0))
-            .rev()
-            .find(|(_, row)| row.key == kv.key)?;
+        let (_, row) = self.rows.range(..Revision::new(main, 0)).rev().find(|(_, row)| row.key == kv.key)?;
         (row.version > 0).then(|| row.clone())
     }
 }
@@ -222,10 +202,7 @@ impl Past for Chronicle {
 
 impl Source for Chronicle {
     fn present(&self) -> Present {
-        Present {
-            revision: self.revision(),
-            term: TERM,
-        }
+        Present { revision: self.revision(), term: TERM }
     }
 
     fn ring(&self, from: u64, present: u64) -> RingRead {
@@ -239,10 +216,7 @@ impl Source for Chronicle {
         if from < inner.compacted {
             return Err(Rejected::Compacted.into());
         }
-        let mut history = SpanHistory {
-            next: from.max(inner.revision() + 1),
-            ..SpanHistory::default()
-        };
+        let mut history = SpanHistory { next: from.max(inner.revision() + 1), ..SpanHistory::default() };
         let batches = inner.batches.iter().skip_while(|batch| batch.revision < from);
         for batch in batches.take(self.batch_revisions) {
             history.next = batch.revision + 1;
@@ -251,9 +225,7 @@ impl Source for Chronicle {
             history.read_bytes += 4096;
             let mut own = batch.clone();
             own.events.retain(|event| span.contains(&event.key));
-            history
-                .batches
-                .extend(Some(own).filter(|own| !own.events.is_empty()));
+            history.batches.extend(Some(own).filter(|own| !own.events.is_empty()));
         }
         Ok(history)
     }
@@ -334,13 +306,7 @@ impl World {
     fn open(&mut self, id: StreamId) -> Client {
         let send_queue = Arc::new(SendQueue::bounded(self.responses_max, 1 << 20));
         self.hub.open(id, send_queue.clone());
-        Client {
-            id,
-            send_queue,
-            creating: VecDeque::new(),
-            watching: BTreeMap::new(),
-            compactions: 0,
-        }
+        Client { id, send_queue, creating: VecDeque::new(), watching: BTreeMap::new(), compactions: 0 }
     }
 
     /// The client's connection breaks and it opens a new stream.
@@ -351,9 +317,7 @@ impl World {
     }
 
     fn request(&mut self, client: usize, union: RequestUnion) {
-        let request = Request::Client(WatchRequest {
-            request_union: Some(union),
-        });
+        let request = Request::Client(WatchRequest { request_union: Some(union) });
         let id = self.clients[client].id;
         self.hub.request(id, request, None, self.store.present());
     }
@@ -364,10 +328,7 @@ impl World {
     }
 
     pub(crate) fn cancel(&mut self, client: usize, watch_id: i64) {
-        self.request(
-            client,
-            RequestUnion::CancelRequest(WatchCancelRequest { watch_id }),
-        );
+        self.request(client, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     }
 
     /// Cancels the `nth` watcher that the client knows of.
@@ -401,9 +362,7 @@ impl World {
                 return;
             };
             let present = self.store.present();
-            self.hub
-                .applied(&batch, present, &self.store)
-                .expect("the store can be read");
+            self.hub.applied(&batch, present, &self.store).expect("the store can be read");
         }
     }
 
@@ -507,10 +466,7 @@ impl Client {
     /// Checks one response against everything the store remembers.
     fn check(&mut self, response: &WatchResponse, store: &Chronicle) {
         let header = response.header.as_ref().expect("every response has a header");
-        assert_eq!(
-            (header.cluster_id, header.member_id, header.raft_term),
-            (11, 22, 33)
-        );
+        assert_eq!((header.cluster_id, header.member_id, header.raft_term), (11, 22, 33));
         if response.created {
             self.check_created(response, header.revision);
         } else if response.canceled {
@@ -518,10 +474,8 @@ impl Client {
         } else if response.events.is_empty() {
             self.check_progress(response.watch_id, header.revision, store);
         } else {
-            let watching = self
-                .watching
-                .get_mut(&response.watch_id)
-                .expect("events of a watcher that exists");
+            let watching =
+                self.watching.get_mut(&response.watch_id).expect("events of a watcher that exists");
             watching.check_events(response, store);
         }
     }
@@ -539,13 +493,7 @@ impl Client {
             asked => asked,
         };
         let start = u64::try_from(start).expect("negative ones are refused");
-        let watching = Watching {
-            create,
-            start,
-            next: start,
-            header: revision,
-            ended: false,
-        };
+        let watching = Watching { create, start, next: start, header: revision, ended: false };
         let former = self.watching.insert(response.watch_id, watching);
         assert!(former.is_none(), "id given twice");
     }
@@ -553,9 +501,7 @@ impl Client {
     fn check_canceled(&mut self, response: &WatchResponse, store: &Chronicle) {
         assert!(response.events.is_empty());
         if response.compact_revision == 0 {
-            self.watching
-                .remove(&response.watch_id)
-                .expect("only watchers that exist are cancelled");
+            self.watching.remove(&response.watch_id).expect("only watchers that exist are cancelled");
             return;
         }
         self.compactions += 1;
@@ -580,14 +526,9 @@ impl Client {
             if watching.create.start_revision > 0 {
                 assert!(next > watching.start, "progress below the start");
             }
-            assert!(
-                revision >= watching.header,
-                "watcher {id}: progress went back to {revision}"
-            );
+            assert!(revision >= watching.header, "watcher {id}: progress went back to {revision}");
             watching.header = revision;
-            let missing = wanted(&watching.create, watching.next, store)
-                .iter()
-                .any(|(at, _)| *at < next);
+            let missing = wanted(&watching.create, watching.next, store).iter().any(|(at, _)| *at < next);
             assert!(!missing, "watcher {id}: progress {revision} before its events");
             watching.next = watching.next.max(next);
         }
@@ -614,10 +555,7 @@ impl Watching {
         let covered = u64::try_from(header).expect("positive");
         if let Some((next, _)) = wanted.peek() {
             assert!(*next > last, "revision {last} was split over two responses");
-            assert!(
-                *next > covered,
-                "header {header} covers the missing revision {next}"
-            );
+            assert!(*next > covered, "header {header} covers the missing revision {next}");
         }
         assert!(covered >= last, "header {header} is below its event {last}");
         self.header = self.header.max(header);
@@ -649,10 +587,6 @@ fn wanted(create: &WatchCreateRequest, from: u64, store: &Chronicle) -> Vec<(u64
             [0] => event.key.as_ref() >= key,
             end => event.key.as_ref() >= key && event.key.as_ref() < end,
         })
-        .filter(|(_, event)| {
-            !create
-                .filters
-                .contains(&i32::from(event.kind == EventKind::Delete))
-        })
+        .filter(|(_, event)| !create.filters.contains(&i32::from(event.kind == EventKind::Delete)))
         .collect()
 }

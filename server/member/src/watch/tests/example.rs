@@ -20,10 +20,7 @@ fn put(world: &mut World) {
 #[test]
 fn a_watcher_falls_behind_and_catches_up() {
     let mut world = World::new(Chronicle::new(usize::MAX, 1 << 20), 1, 2);
-    let create = WatchCreateRequest {
-        key: Bytes::from_static(b"a"),
-        ..WatchCreateRequest::default()
-    };
+    let create = WatchCreateRequest { key: Bytes::from_static(b"a"), ..WatchCreateRequest::default() };
     world.create(0, create);
     assert_eq!(read_responses(&mut world), [(1, 0)], "the watcher is created");
 

@@ -28,17 +28,15 @@ fn create() -> impl Strategy<Value = Step> {
         any::<(bool, bool)>(),
         prop_oneof![4 => Just(0i64), 1 => -2..4i64],
     )
-        .prop_map(
-            |(client, range, start, filters, (prev_kv, progress_notify), watch_id)| Step::Create {
-                client,
-                range,
-                start,
-                filters,
-                prev_kv,
-                progress_notify,
-                watch_id,
-            },
-        )
+        .prop_map(|(client, range, start, filters, (prev_kv, progress_notify), watch_id)| Step::Create {
+            client,
+            range,
+            start,
+            filters,
+            prev_kv,
+            progress_notify,
+            watch_id,
+        })
 }
 
 fn step() -> impl Strategy<Value = Step> {

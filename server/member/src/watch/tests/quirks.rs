@@ -15,24 +15,15 @@ fn world() -> World {
 }
 
 fn key(key: &'static str) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: Bytes::from_static(key.as_bytes()),
-        ..WatchCreateRequest::default()
-    }
+    WatchCreateRequest { key: Bytes::from_static(key.as_bytes()), ..WatchCreateRequest::default() }
 }
 
 fn range(from: &'static str, to: &'static [u8]) -> WatchCreateRequest {
-    WatchCreateRequest {
-        range_end: Bytes::from_static(to),
-        ..key(from)
-    }
+    WatchCreateRequest { range_end: Bytes::from_static(to), ..key(from) }
 }
 
 fn starting(start_revision: i64, create: WatchCreateRequest) -> WatchCreateRequest {
-    WatchCreateRequest {
-        start_revision,
-        ..create
-    }
+    WatchCreateRequest { start_revision, ..create }
 }
 
 fn numbered(watch_id: i64, create: WatchCreateRequest) -> WatchCreateRequest {
@@ -56,15 +47,11 @@ fn revision(response: &WatchResponse) -> i64 {
 fn keys(response: &WatchResponse) -> Vec<String> {
     let decode = |bytes: &Bytes| mvccpb::Event::decode(bytes.clone()).expect("an event");
     let pairs = response.events.iter().map(decode).filter_map(|event| event.kv);
-    pairs
-        .map(|pair| String::from_utf8_lossy(&pair.key).into_owned())
-        .collect()
+    pairs.map(|pair| String::from_utf8_lossy(&pair.key).into_owned()).collect()
 }
 
 fn failure(responses: &[WatchResponse]) -> &str {
-    let [failed] = responses else {
-        panic!("one reply expected: {responses:?}")
-    };
+    let [failed] = responses else { panic!("one reply expected: {responses:?}") };
     assert!(failed.created && failed.canceled && failed.watch_id == -1);
     assert_eq!((failed.compact_revision, revision(failed)), (0, 1));
     &failed.cancel_reason
@@ -74,28 +61,16 @@ fn failure(responses: &[WatchResponse]) -> &str {
 fn failed_creates_give_the_exact_reason_and_leave_the_stream_open() {
     let mut world = world();
     let negative = created(&mut world, starting(-1, key("a")));
-    assert_eq!(
-        failure(&negative),
-        "etcdserver: mvcc: required revision has been compacted"
-    );
-    assert_eq!(
-        failure(&created(&mut world, range("b", b"b"))),
-        "mvcc: watcher range is empty"
-    );
-    assert_eq!(
-        failure(&created(&mut world, range("b", b"a"))),
-        "mvcc: watcher range is empty"
-    );
+    assert_eq!(failure(&negative), "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(failure(&created(&mut world, range("b", b"b"))), "mvcc: watcher range is empty");
+    assert_eq!(failure(&created(&mut world, range("b", b"a"))), "mvcc: watcher range is empty");
     created(&mut world, numbered(7, key("a")));
     assert_eq!(
         failure(&created(&mut world, numbered(7, key("a")))),
         "mvcc: duplicate watch ID provided on the WatchStream"
     );
     // The range is checked before the id.
-    assert_eq!(
-        failure(&created(&mut world, numbered(7, range("b", b"a")))),
-        "mvcc: watcher range is empty"
-    );
+    assert_eq!(failure(&created(&mut world, numbered(7, range("b", b"a")))), "mvcc: watcher range is empty");
     assert!(created(&mut world, key("a"))[0].created);
 }
 
@@ -103,10 +78,7 @@ fn failed_creates_give_the_exact_reason_and_leave_the_stream_open() {
 fn denied_create_gives_its_reason_after_the_check_of_the_start_revision() {
     let mut world = world();
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-    for (start, reason) in [
-        (0, denied),
-        (-1, "etcdserver: mvcc: required revision has been compacted"),
-    ] {
+    for (start, reason) in [(0, denied), (-1, "etcdserver: mvcc: required revision has been compacted")] {
         let create = starting(start, range("b", b"a"));
         world.clients[0].expect_create(&create);
         let request = Request::Denied(create, denied.to_owned());
@@ -156,9 +128,7 @@ fn cancel_is_answered_once_and_unknown_ids_are_not_answered() {
 fn request_without_content_is_ignored() {
     let mut world = world();
     let present = world.store_present();
-    world
-        .hub
-        .request(0, Request::Client(Default::default()), None, present);
+    world.hub.request(0, Request::Client(Default::default()), None, present);
     assert!(settled(&mut world).is_empty());
 }
 
@@ -183,10 +153,7 @@ fn start_in_the_past_replays_history_with_the_store_revision_in_the_header() {
     world.store.put("b", "4");
     let responses = created(&mut world, starting(3, key("a")));
     assert_eq!(responses.len(), 2);
-    assert_eq!(
-        (keys(&responses[1]), revision(&responses[1])),
-        (vec!["a".to_owned()], 4)
-    );
+    assert_eq!((keys(&responses[1]), revision(&responses[1])), (vec!["a".to_owned()], 4));
 }
 
 /// etcd differs: it splits only above 1,000 revisions, and then sends the store's revision with each part.
@@ -209,10 +176,7 @@ fn header_of_a_full_response_covers_the_revisions_up_to_the_next_event() {
     let following = world.store.put("a", "x");
     let newest = world.store.put("b", "no match");
     let responses = created(&mut world, starting(1, key("a")));
-    let headers: Vec<_> = responses
-        .iter()
-        .map(|response| revision(response).cast_unsigned())
-        .collect();
+    let headers: Vec<_> = responses.iter().map(|response| revision(response).cast_unsigned()).collect();
     assert_eq!(headers, [newest, following - 1, newest]);
 }
 
@@ -240,9 +204,7 @@ fn start_below_the_compact_revision_is_created_then_cancelled() {
     }
     world.store.compact(4);
     let responses = created(&mut world, starting(3, key("a")));
-    let [created_reply, canceled] = &responses[..] else {
-        panic!("two replies expected: {responses:?}")
-    };
+    let [created_reply, canceled] = &responses[..] else { panic!("two replies expected: {responses:?}") };
     assert!(created_reply.created && !created_reply.canceled && revision(created_reply) == 5);
     assert!(canceled.canceled && !canceled.created && canceled.cancel_reason.is_empty());
     assert_eq!((canceled.compact_revision, revision(canceled)), (4, 0));
@@ -286,13 +248,7 @@ fn empty_key_stands_for_zero_byte_and_with_open_end_for_everything() {
     world.store.put("\0", "x");
     world.store.put("a", "x");
     let responses = settled(&mut world);
-    assert_eq!(
-        responses
-            .iter()
-            .map(|response| response.watch_id)
-            .collect::<Vec<_>>(),
-        [0, 1, 1]
-    );
+    assert_eq!(responses.iter().map(|response| response.watch_id).collect::<Vec<_>>(), [0, 1, 1]);
 }
 
 #[test]
@@ -304,10 +260,7 @@ fn filters_suppress_whole_responses_and_unknown_ones_are_ignored() {
     }
     world.store.put("a", "x");
     world.store.delete("a");
-    let mut ids: Vec<i64> = settled(&mut world)
-        .iter()
-        .map(|response| response.watch_id)
-        .collect();
+    let mut ids: Vec<i64> = settled(&mut world).iter().map(|response| response.watch_id).collect();
     ids.sort_unstable();
     assert_eq!(ids, [0, 1, 3, 3]);
 }
@@ -321,11 +274,7 @@ fn manual_progress_needs_every_watcher_level() {
     created(&mut world, key("a"));
     world.create(0, starting(1, key("a")));
     world.progress(0);
-    assert_eq!(
-        settled(&mut world).len(),
-        2,
-        "created and history, but no progress"
-    );
+    assert_eq!(settled(&mut world).len(), 2, "created and history, but no progress");
     world.progress(0);
     let responses = settled(&mut world);
     assert_eq!((responses[0].watch_id, revision(&responses[0])), (-1, 2));
@@ -354,10 +303,7 @@ fn progress_into_a_full_queue_is_dropped() {
 #[test]
 fn periodic_progress_goes_to_quiet_level_watchers_that_asked() {
     let mut world = world();
-    let asking = WatchCreateRequest {
-        progress_notify: true,
-        ..key("a")
-    };
+    let asking = WatchCreateRequest { progress_notify: true, ..key("a") };
     created(&mut world, asking.clone());
     created(&mut world, key("a"));
     created(&mut world, starting(9, asking));
@@ -368,10 +314,7 @@ fn periodic_progress_goes_to_quiet_level_watchers_that_asked() {
     world.store.put("a", "x");
     settled(&mut world);
     world.tick(0);
-    assert!(
-        settled(&mut world).is_empty(),
-        "there were events since the last tick"
-    );
+    assert!(settled(&mut world).is_empty(), "there were events since the last tick");
     world.tick(0);
     assert_eq!(revision(&settled(&mut world)[0]), 2);
 }
@@ -380,9 +323,7 @@ fn periodic_progress_goes_to_quiet_level_watchers_that_asked() {
 fn catch_up_response_holds_at_most_a_thousand_revisions() {
     let mut world = world();
     for _ in 0..RESPONSE_REVISIONS_MAX + 1 {
-        world
-            .store
-            .apply(&[Change::Put("a", "1".into()), Change::Put("b", "2".into())]);
+        world.store.apply(&[Change::Put("a", "1".into()), Change::Put("b", "2".into())]);
     }
     let responses = created(&mut world, starting(1, range("", &[0])));
     let sizes: Vec<usize> = responses.iter().map(|response| response.events.len()).collect();
@@ -470,9 +411,7 @@ fn snapshot_sends_level_watchers_to_history_and_compacted_ones_home() {
     world.store.put("a", "2");
     settled(&mut world);
     let put = vec![Change::Put("a", "x".into())];
-    world
-        .store
-        .install_snapshot(&[put.clone(), put.clone(), put.clone()]);
+    world.store.install_snapshot(&[put.clone(), put.clone(), put.clone()]);
     assert_eq!(settled(&mut world)[0].events.len(), 3);
     world.store.install_snapshot(&[put.clone(), put.clone(), put]);
     world.store.compact(8);
@@ -498,8 +437,5 @@ fn closed_stream_leaves_nothing_behind() {
     world.create(0, starting(1, key("a")));
     world.hub.close(0);
     let hub: &Hub = &world.hub;
-    assert_eq!(
-        (hub.stream_count(), hub.watcher_count(), hub.unsynced_count()),
-        (0, 0, 0)
-    );
+    assert_eq!((hub.stream_count(), hub.watcher_count(), hub.unsynced_count()), (0, 0, 0));
 }

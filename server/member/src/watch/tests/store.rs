@@ -32,11 +32,7 @@ impl Setup {
     fn open(directory: &Path) -> Self {
         let options = StoreOptions {
             database: directory.join("db"),
-            cache: CacheBudget {
-                overlay: 1 << 20,
-                event_ring: 1 << 20,
-                ..CacheBudget::default()
-            },
+            cache: CacheBudget { overlay: 1 << 20, event_ring: 1 << 20, ..CacheBudget::default() },
         };
         let store = Store::open(Arc::new(RealDisk::default()), options).expect("a scratch directory");
         let (applied, seen) = watch::channel(store.reader().revision());
@@ -59,20 +55,11 @@ impl Setup {
 
     fn apply(&mut self, command: Command) {
         let index = self.store.applied().map_or(0, |at| at.index + 1);
-        let proposal = Proposal {
-            id: CommandId {
-                origin: 1,
-                session: 1,
-                seq: index + 1,
-            },
-            low: index + 1,
-            command,
-        };
+        let proposal =
+            Proposal { id: CommandId { origin: 1, session: 1, seq: index + 1 }, low: index + 1, command };
         let at = LogPosition { term: 3, index };
         let batch = encode_batch([&proposal]);
-        self.store
-            .apply_batch(at, &batch, &mut ())
-            .expect("a scratch directory");
+        self.store.apply_batch(at, &batch, &mut ()).expect("a scratch directory");
         self.applied.send_replace(self.store.reader().revision());
     }
 
@@ -84,9 +71,7 @@ impl Setup {
             ..WatchCreateRequest::default()
         };
         let stream = self.hub.open_stream();
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         stream.request(request).expect("room");
         stream.into_responses()
     }
@@ -106,25 +91,15 @@ fn put(key: &'static str, value: &'static str) -> Command {
 }
 
 fn put_op(key: &'static str, value: &'static str) -> Put {
-    Put {
-        key: key.into(),
-        value: value.into(),
-        ..Put::default()
-    }
+    Put { key: key.into(), value: value.into(), ..Put::default() }
 }
 
 fn delete(key: &'static str) -> DeleteRange {
-    DeleteRange {
-        key: key.into(),
-        ..DeleteRange::default()
-    }
+    DeleteRange { key: key.into(), ..DeleteRange::default() }
 }
 
 fn events(responses: &[WatchResponse]) -> Vec<Bytes> {
-    responses
-        .iter()
-        .flat_map(|response| response.events.clone())
-        .collect()
+    responses.iter().flat_map(|response| response.events.clone()).collect()
 }
 
 fn changes(setup: &mut Setup) {
@@ -163,11 +138,7 @@ async fn ring_overlay_and_tables_give_the_same_events() {
     let from_tables = setup.taken(&mut late).await;
     assert_eq!(events(&from_tables), events(&from_ring));
     setup.apply(put("a", "6"));
-    assert_eq!(
-        setup.taken(&mut late).await.len(),
-        1,
-        "level with the ring of the new process"
-    );
+    assert_eq!(setup.taken(&mut late).await.len(), 1, "level with the ring of the new process");
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,18 +154,11 @@ async fn compacted_history_ends_watchers_below_it_and_serves_the_others() {
         assert_eq!(events(&served).len(), 2, "the tombstone and what follows");
         let mut below = setup.watch(4);
         let ended = setup.taken(&mut below).await;
-        let [created, cancelled] = &ended[..] else {
-            panic!("two replies expected: {ended:?}")
-        };
+        let [created, cancelled] = &ended[..] else { panic!("two replies expected: {ended:?}") };
         assert!(created.created && cancelled.canceled);
         assert_eq!(cancelled.compact_revision, 5);
         if !finished {
-            while setup
-                .checkpointer
-                .step(true)
-                .expect("a scratch directory")
-                .compaction_pending
-            {}
+            while setup.checkpointer.step(true).expect("a scratch directory").compaction_pending {}
         }
     }
 }

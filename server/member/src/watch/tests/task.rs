@@ -31,19 +31,10 @@ impl Setup {
     fn new(fragment_bytes: usize) -> Self {
         let store = Arc::new(Chronicle::new(100, 1 << 16));
         let (applied, seen) = watch::channel(store.revision());
-        let options = WatchOptions {
-            progress_interval: INTERVAL,
-            fragment_bytes,
-        };
+        let options = WatchOptions { progress_interval: INTERVAL, fragment_bytes };
         let has_watchers = Arc::<AtomicBool>::default();
         let (hub, task) = WatchHub::over(store.clone(), IDENTITY, seen, options, has_watchers.clone());
-        Self {
-            store,
-            applied,
-            hub,
-            has_watchers,
-            task: task.boxed(),
-        }
+        Self { store, applied, hub, has_watchers, task: task.boxed() }
     }
 
     fn put(&self, key: &'static str, value: &str) {
@@ -62,14 +53,9 @@ impl Setup {
 
     /// Opens a stream with a watcher of `key` from `start_revision` on.
     fn resume(&self, key: &'static str, start_revision: i64) -> WatchResponses {
-        let resuming = WatchCreateRequest {
-            start_revision,
-            ..create(key)
-        };
+        let resuming = WatchCreateRequest { start_revision, ..create(key) };
         let stream = self.hub.open_stream();
-        stream
-            .request(request(RequestUnion::CreateRequest(resuming)))
-            .expect("room");
+        stream.request(request(RequestUnion::CreateRequest(resuming))).expect("room");
         stream.into_responses()
     }
 
@@ -84,16 +70,11 @@ impl Setup {
 }
 
 fn request(union: RequestUnion) -> WatchRequest {
-    WatchRequest {
-        request_union: Some(union),
-    }
+    WatchRequest { request_union: Some(union) }
 }
 
 fn create(key: &'static str) -> WatchCreateRequest {
-    WatchCreateRequest {
-        key: Bytes::from_static(key.as_bytes()),
-        ..WatchCreateRequest::default()
-    }
+    WatchCreateRequest { key: Bytes::from_static(key.as_bytes()), ..WatchCreateRequest::default() }
 }
 
 fn creating(key: &'static str) -> WatchRequest {
@@ -162,10 +143,7 @@ async fn denied_create_is_answered_in_order() {
         let response = setup.next(&mut responses).await;
         reasons.push((response.watch_id, response.cancel_reason));
     }
-    assert_eq!(
-        reasons,
-        [(0, String::new()), (-1, "no".to_owned()), (1, String::new())]
-    );
+    assert_eq!(reasons, [(0, String::new()), (-1, "no".to_owned()), (1, String::new())]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,11 +154,7 @@ async fn large_responses_are_split_only_for_those_who_asked() {
     }
     let (requests, mut responses) = setup.hub.open_stream().split();
     for fragment in [true, false] {
-        let create = WatchCreateRequest {
-            start_revision: 1,
-            fragment,
-            ..create("a")
-        };
+        let create = WatchCreateRequest { start_revision: 1, fragment, ..create("a") };
         let request = request(RequestUnion::CreateRequest(create));
         requests.request(request).await.expect("room");
     }
@@ -204,13 +178,8 @@ async fn periodic_progress_comes_each_interval_and_at_most_a_tenth_later() {
     let mut streams = Vec::new();
     for _ in 0..5 {
         let stream = setup.hub.open_stream();
-        let asking = WatchCreateRequest {
-            progress_notify: true,
-            ..create("a")
-        };
-        stream
-            .request(request(RequestUnion::CreateRequest(asking)))
-            .expect("room");
+        let asking = WatchCreateRequest { progress_notify: true, ..create("a") };
+        stream.request(request(RequestUnion::CreateRequest(asking))).expect("room");
         streams.push(stream.into_responses());
     }
     for responses in &mut streams {
@@ -281,10 +250,7 @@ fn a_watcher_that_is_a_little_behind_is_not_set_back_by_those_that_resume_far_be
         world.store.put("busy", "x");
     }
     let revision = world.store.put("late", "x");
-    let resuming = |key, start_revision| WatchCreateRequest {
-        start_revision,
-        ..create(key)
-    };
+    let resuming = |key, start_revision| WatchCreateRequest { start_revision, ..create(key) };
     world.create(0, resuming("late", 975));
     for client in 1..20 {
         world.create(client, resuming("quiet", 1));
@@ -336,10 +302,7 @@ async fn streams_end_with_the_task() {
     for responses in [&mut known, &mut unknown, &mut late] {
         assert!(responses.next().await.is_none());
     }
-    assert_eq!(
-        requests.request(progress()).await,
-        Err(WatchRequestError::Stopped)
-    );
+    assert_eq!(requests.request(progress()).await, Err(WatchRequestError::Stopped));
 }
 
 #[tokio::test(start_paused = true)]

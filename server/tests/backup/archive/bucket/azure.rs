@@ -11,10 +11,7 @@ impl Store {
             Some("batch") => return self.delete_batch(&body()),
             Some("block") => {
                 let id = request.parameter("blockid").expect("a block's id");
-                self.parts
-                    .entry(name)
-                    .or_default()
-                    .insert(id, request.body.clone());
+                self.parts.entry(name).or_default().insert(id, request.body.clone());
             }
             Some("blocklist") => {
                 // A commit discards all other blocks of its blob, also those of a concurrent upload.
@@ -24,10 +21,7 @@ impl Store {
                     blocks.clear();
                 }
                 let body = body();
-                let ids = body
-                    .split("<Uncommitted>")
-                    .skip(1)
-                    .filter_map(|rest| rest.split('<').next());
+                let ids = body.split("<Uncommitted>").skip(1).filter_map(|rest| rest.split('<').next());
                 let Some(blocks) = ids.map(|id| blocks.remove(id)).collect::<Option<Vec<_>>>() else {
                     return Response::error(400, "InvalidBlockList", "");
                 };
@@ -39,9 +33,7 @@ impl Store {
     }
 
     fn delete_batch(&mut self, batch: &str) -> Response {
-        let targets = batch
-            .lines()
-            .filter_map(|line| line.strip_prefix("DELETE /bucket/"));
+        let targets = batch.lines().filter_map(|line| line.strip_prefix("DELETE /bucket/"));
         let names = targets.filter_map(|target| target.split(['?', ' ']).next());
         let results = String::from_iter(names.enumerate().map(|(id, name)| {
             let status = self.delete(name);
@@ -58,9 +50,7 @@ pub(super) fn page(files: &[(&str, usize)], next: Option<String>) -> String {
     let rows = String::from_iter(files.iter().map(|(name, size)| {
         format!("<Blob><Name>{name}</Name><Properties>{fixed}<Content-Length>{size}</Content-Length></Properties></Blob>")
     }));
-    let marker = next.map_or("<NextMarker />".to_owned(), |next| {
-        format!("<NextMarker>{next}</NextMarker>")
-    });
+    let marker = next.map_or("<NextMarker />".to_owned(), |next| format!("<NextMarker>{next}</NextMarker>"));
     format!(
         "\u{feff}<?xml version=\"1.0\" encoding=\"utf-8\"?><EnumerationResults><Blobs>{rows}</Blobs>{marker}</EnumerationResults>"
     )

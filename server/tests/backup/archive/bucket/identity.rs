@@ -42,13 +42,8 @@ pub enum Identity {
 
 impl Identity {
     /// Those that get their tokens from a service.
-    pub const RENEWED: [Self; 5] = [
-        Self::AzureWorkload,
-        Self::AzureSecret,
-        Self::AzureMachine,
-        Self::GoogleLogin,
-        Self::GoogleMachine,
-    ];
+    pub const RENEWED: [Self; 5] =
+        [Self::AzureWorkload, Self::AzureSecret, Self::AzureMachine, Self::GoogleLogin, Self::GoogleMachine];
 
     /// All others.
     pub const STATIC: [Self; 6] = [
@@ -78,10 +73,7 @@ impl Identity {
             std::fs::write(&path, contents).expect("a file");
             path.display().to_string()
         };
-        archive.set(&[(
-            &self.provider().variable("CA_BUNDLE"),
-            &file("ca.pem", &bucket.certificate),
-        )]);
+        archive.set(&[(&self.provider().variable("CA_BUNDLE"), &file("ca.pem", &bucket.certificate))]);
         // Reading the system's CAs would take most of each command's time.
         archive.set(&[("SSL_CERT_FILE", &file("no-cas.pem", "")), ("SSL_CERT_DIR", "")]);
         if matches!(self, Self::AzureWorkload | Self::AzureSecret) {
@@ -89,28 +81,20 @@ impl Identity {
         }
         let (name, value) = match self {
             Self::AzureKey => ("AZURE_STORAGE_ACCOUNT_KEY", ACCOUNT_KEY.to_owned()),
-            Self::AzureSas => (
-                "AZURE_STORAGE_SAS_TOKEN",
-                format!("?sv=2022-11-02&sp=racwdl&sig={SECRET}%2B%3D"),
-            ),
+            Self::AzureSas => {
+                ("AZURE_STORAGE_SAS_TOKEN", format!("?sv=2022-11-02&sp=racwdl&sig={SECRET}%2B%3D"))
+            }
             Self::AzureToken => ("AZURE_STORAGE_TOKEN", STATIC_TOKEN.to_owned()),
-            Self::AzureWorkload => (
-                "AZURE_FEDERATED_TOKEN_FILE",
-                file(FEDERATED_TOKEN_FILE, &assertion(0)),
-            ),
+            Self::AzureWorkload => ("AZURE_FEDERATED_TOKEN_FILE", file(FEDERATED_TOKEN_FILE, &assertion(0))),
             Self::AzureSecret => ("AZURE_CLIENT_SECRET", format!("{SECRET}~&")),
             Self::AzureMachine => ("IDENTITY_HEADER", SECRET.to_owned()),
             Self::GoogleToken => ("GOOGLE_BEARER_TOKEN", STATIC_TOKEN.to_owned()),
-            Self::GoogleKeyFile => (
-                "GOOGLE_APPLICATION_CREDENTIALS",
-                file("key.json", &service_account().to_string()),
-            ),
+            Self::GoogleKeyFile => {
+                ("GOOGLE_APPLICATION_CREDENTIALS", file("key.json", &service_account().to_string()))
+            }
             Self::GoogleKeyVariable => ("GOOGLE_SERVICE_ACCOUNT_KEY", format!("{:#}\n", service_account())),
             Self::GoogleLogin => {
-                file(
-                    ".config/gcloud/application_default_credentials.json",
-                    &login().to_string(),
-                );
+                file(".config/gcloud/application_default_credentials.json", &login().to_string());
                 return (bucket, archive);
             }
             Self::GoogleMachine => return (bucket, archive),
@@ -196,19 +180,10 @@ impl Identities {
     /// Returns a refusal that quotes the credentials of `request`, as a careless server or proxy does.
     pub(super) fn refuse(&mut self, request: &Request, status: u16) -> Response {
         let authorization = request.header("authorization");
-        self.quoted.extend(
-            authorization
-                .rsplit([' ', ':'])
-                .next()
-                .filter(|it| !it.is_empty())
-                .map(str::to_owned),
-        );
-        let mut quotes = vec![
-            authorization,
-            request.header("x-identity-header"),
-            &request.query,
-            &request.line,
-        ];
+        self.quoted
+            .extend(authorization.rsplit([' ', ':']).next().filter(|it| !it.is_empty()).map(str::to_owned));
+        let mut quotes =
+            vec![authorization, request.header("x-identity-header"), &request.query, &request.line];
         let form = String::from_utf8_lossy(&request.body);
         quotes.extend(request.path.ends_with("/token").then_some(&*form));
         let quotes = quotes.join(" ");
@@ -229,10 +204,6 @@ fn is_signed_by_google_key(token: &str) -> bool {
             &RSA_PKCS1_2048_8192_SHA256,
             rcgen::PublicKeyData::der_bytes(&*GOOGLE_KEY),
         );
-        key.verify(
-            message.as_bytes(),
-            &URL_SAFE_NO_PAD.decode(signature).unwrap_or_default(),
-        )
-        .is_ok()
+        key.verify(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).unwrap_or_default()).is_ok()
     })
 }

@@ -20,9 +20,7 @@ pub struct Request {
 impl Request {
     /// Reads all but the body, which is left as zeros of the right length.
     pub fn read_head(socket: &mut impl BufRead) -> io::Result<Self> {
-        let head = socket
-            .lines()
-            .take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+        let head = socket.lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
         let head: Vec<String> = head.collect::<io::Result<_>>()?;
         let (first, rest) = head.split_first().ok_or(io::ErrorKind::UnexpectedEof)?;
         let headers = rest.iter().filter_map(|line| line.split_once(": "));
@@ -38,9 +36,7 @@ impl Request {
             query: query.to_owned(),
             body: vec![
                 0;
-                headers
-                    .get("content-length")
-                    .map_or(0, |length| length.parse().expect("a number"))
+                headers.get("content-length").map_or(0, |length| length.parse().expect("a number"))
             ],
             headers,
         })
@@ -81,19 +77,12 @@ pub struct Response {
 impl Response {
     pub fn new(status: u16, content: impl Into<Vec<u8>>) -> Self {
         let headers = "etag: 1\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n".to_owned();
-        Self {
-            status,
-            headers,
-            content: content.into(),
-        }
+        Self { status, headers, content: content.into() }
     }
 
     /// Returns an error in the XML of all three providers.
     pub fn error(status: u16, code: &str, message: &str) -> Self {
-        Self::new(
-            status,
-            format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"),
-        )
+        Self::new(status, format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
     }
 
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
@@ -102,14 +91,7 @@ impl Response {
     }
 
     pub fn head(&self) -> String {
-        let Self {
-            status,
-            headers,
-            content,
-        } = self;
-        format!(
-            "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n{headers}\r\n",
-            content.len()
-        )
+        let Self { status, headers, content } = self;
+        format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n{headers}\r\n", content.len())
     }
 }

@@ -100,10 +100,8 @@ impl Bucket {
         let (store, has_stopped) = (bucket.store.clone(), bucket.has_stopped.clone());
         // Threads, because the tests wait for commands without yielding.
         spawn(move || {
-            for mut socket in listener
-                .incoming()
-                .flatten()
-                .take_while(|_| !has_stopped.load(Ordering::Relaxed))
+            for mut socket in
+                listener.incoming().flatten().take_while(|_| !has_stopped.load(Ordering::Relaxed))
             {
                 let (store, tls) = (store.clone(), tls.clone());
                 spawn(move || {
@@ -122,10 +120,7 @@ impl Bucket {
     pub fn archive(&self, scratch: &Path) -> Archive {
         let mut archive = self.archive_without_credentials(scratch);
         archive.set(match self.store.lock().provider {
-            Provider::S3 => &[
-                ("AWS_ACCESS_KEY_ID", "mock-id"),
-                ("AWS_SECRET_ACCESS_KEY", "mock-secret"),
-            ],
+            Provider::S3 => &[("AWS_ACCESS_KEY_ID", "mock-id"), ("AWS_SECRET_ACCESS_KEY", "mock-secret")],
             Provider::Azure => &[("AZURE_STORAGE_ACCOUNT_KEY", identity::ACCOUNT_KEY)],
             Provider::Google => &[("GOOGLE_BEARER_TOKEN", identity::STATIC_TOKEN)],
         });
@@ -143,26 +138,15 @@ impl Bucket {
             Provider::Google => "gs://bucket/cluster",
         }
         .to_owned();
-        archive.set(&[
-            ("NO_PROXY", "127.0.0.1"),
-            ("HTTP_PROXY", url),
-            ("HTTPS_PROXY", url),
-        ]);
-        archive.set(&[
-            ("AWS_ENDPOINT_URL", url),
-            ("AWS_METADATA_ENDPOINT", url),
-            ("GOOGLE_BASE_URL", url),
-        ]);
+        archive.set(&[("NO_PROXY", "127.0.0.1"), ("HTTP_PROXY", url), ("HTTPS_PROXY", url)]);
+        archive.set(&[("AWS_ENDPOINT_URL", url), ("AWS_METADATA_ENDPOINT", url), ("GOOGLE_BASE_URL", url)]);
         archive
             .set(&["GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"].map(|name| (name, address)));
         archive.set(&[
             ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
             ("AZURE_STORAGE_ENDPOINT", url),
             ("AZURE_AUTHORITY_HOST", &format!("{url}/")),
-            (
-                "AZURE_MSI_ENDPOINT",
-                &format!("{url}/metadata/identity/oauth2/token"),
-            ),
+            ("AZURE_MSI_ENDPOINT", &format!("{url}/metadata/identity/oauth2/token")),
         ]);
         archive
     }
@@ -186,10 +170,7 @@ fn self_signed() -> (String, Arc<ServerConfig>) {
         .with_safe_default_protocol_versions()
         .expect("the default versions")
         .with_no_client_auth()
-        .with_single_cert(
-            vec![certificate.der().clone()],
-            key.serialize_der().try_into().expect("PKCS #8"),
-        );
+        .with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().expect("PKCS #8"));
     (certificate.pem(), Arc::new(tls.expect("a matching key")))
 }
 
@@ -223,20 +204,12 @@ fn serve(socket: impl Read + Write, store: &Mutex<Store>) -> io::Result<()> {
         if request.method == "CONNECT" {
             return socket.write_all(b"HTTP/1.1 200 OK\r\n\r\n");
         }
-        while store
-            .lock()
-            .hangs_on
-            .is_some_and(|text| request.line.contains(text))
-        {
+        while store.lock().hangs_on.is_some_and(|text| request.line.contains(text)) {
             pause(Duration::from_millis(100));
         }
         let response = store.lock().respond(&request);
         socket.write_all(response.head().as_bytes())?;
-        let content = if request.method == "HEAD" {
-            &[]
-        } else {
-            &response.content[..]
-        };
+        let content = if request.method == "HEAD" { &[] } else { &response.content[..] };
         let end = store.lock().breaks_after.unwrap_or(usize::MAX).min(content.len());
         for step in content[..end].chunks(STEP_BYTES) {
             socket.write_all(step)?;

@@ -54,10 +54,7 @@ pub struct Store {
 
 impl Store {
     pub(super) fn of(provider: Provider) -> Self {
-        Self {
-            provider,
-            ..Self::default()
-        }
+        Self { provider, ..Self::default() }
     }
 
     pub(super) fn respond(&mut self, request: &Request) -> Response {
@@ -89,11 +86,7 @@ impl Store {
         let Some(file) = self.files.get(name) else {
             return Response::new(404, "");
         };
-        let Some((from, to)) = request
-            .header("range")
-            .trim_start_matches("bytes=")
-            .split_once('-')
-        else {
+        let Some((from, to)) = request.header("range").trim_start_matches("bytes=").split_once('-') else {
             return Response::new(200, file.clone());
         };
         let range = from.parse().expect("a number")..=to.parse().expect("a number");
@@ -108,18 +101,11 @@ impl Store {
                 let Some(parts) = self.parts.remove(&name) else {
                     return Response::error(404, "NoSuchUpload", "");
                 };
-                self.files
-                    .insert(name, Vec::from_iter(parts.into_values()).concat());
+                self.files.insert(name, Vec::from_iter(parts.into_values()).concat());
             }
             ("PUT", Some(_)) => {
-                let number = format!(
-                    "{:0>5}",
-                    request.parameter("partNumber").expect("a part's number")
-                );
-                self.parts
-                    .entry(name)
-                    .or_default()
-                    .insert(number, request.body.clone());
+                let number = format!("{:0>5}", request.parameter("partNumber").expect("a part's number"));
+                self.parts.entry(name).or_default().insert(number, request.body.clone());
             }
             ("PUT", None) => drop(self.files.insert(name, request.body.clone())),
             (_, Some(_)) => drop(self.parts.remove(&name)),
@@ -144,9 +130,7 @@ impl Store {
 
     fn list(&mut self, request: &Request) -> Response {
         // A cursor is the number of names before its page.
-        let cursor = request
-            .parameter("marker")
-            .or(request.parameter("continuation-token"));
+        let cursor = request.parameter("marker").or(request.parameter("continuation-token"));
         let mut start = cursor.map_or(0, |cursor| cursor.parse().expect("a cursor"));
         let fault = match &mut self.listing_fault {
             Some((fault, times @ 1..)) if *fault != ListingFault::Repeated || start > 0 => {

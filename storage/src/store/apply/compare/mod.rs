@@ -134,12 +134,7 @@ impl<R: Records> Before<'_, R> {
 
     fn key_satisfies(&self, compare: &Compare, meta: &KeyMeta) -> Result<bool, Undecided> {
         let CompareOperand::Value(operand) = &compare.operand else {
-            let fields = [
-                meta.version as i64,
-                meta.create as i64,
-                meta.modified.main as i64,
-                meta.lease,
-            ];
+            let fields = [meta.version as i64, meta.create as i64, meta.modified.main as i64, meta.lease];
             return Ok(number_relates(compare, fields));
         };
         let row = self.state.records.rows(&[meta.modified])?.pop().flatten();
@@ -157,12 +152,8 @@ impl<R: Records> Before<'_, R> {
         decisions: &Decisions,
         lease_exists: impl Fn(i64) -> bool,
     ) -> Result<(), Rejected> {
-        let mut walk = Walk {
-            before: self,
-            lease_exists,
-            deleted: DeletedKeys::default(),
-            touches_deleted: false,
-        };
+        let mut walk =
+            Walk { before: self, lease_exists, deleted: DeletedKeys::default(), touches_deleted: false };
         walk.check(txn, &mut decisions.iter())?;
         if walk.touches_deleted {
             return Err(Rejected::KeyNotFound);
@@ -197,9 +188,7 @@ struct Walk<'a, 'b, R, L> {
 
 impl<'a, R: Records, L: Fn(i64) -> bool> Walk<'a, '_, R, L> {
     fn check(&mut self, txn: &'a Txn, decisions: &mut impl Iterator<Item = bool>) -> Result<(), Rejected> {
-        let succeeded = decisions
-            .next()
-            .expect("one decision per transaction on the path");
+        let succeeded = decisions.next().expect("one decision per transaction on the path");
         for op in branch(txn, succeeded) {
             match op {
                 // Mutant: the ranges of a transaction are not validated.

@@ -28,14 +28,7 @@ impl Records for Only {
 /// Calls `test` with a state at revision 5 that holds "k" = "v": created at 2, modified at 5, version 3,
 /// lease 9.
 fn with_state(compacted: Option<u64>, test: impl Fn(Before<'_, Only>)) {
-    let kv = KeyValue {
-        key: b"k",
-        create_revision: 2,
-        mod_revision: 5,
-        version: 3,
-        value: b"v",
-        lease: 9,
-    };
+    let kv = KeyValue { key: b"k", create_revision: 2, mod_revision: 5, version: 3, value: b"v", lease: 9 };
     let mut index = Index::new();
     let meta = KeyMeta {
         create: 2,
@@ -46,26 +39,14 @@ fn with_state(compacted: Option<u64>, test: impl Fn(Before<'_, Only>)) {
         live: true,
     };
     index.insert(b"k", meta);
-    let row = Row {
-        kv: kv.to_bytes(),
-        ..Row::default()
-    };
-    let state = Reading {
-        root: index.view(),
-        present: 5,
-        records: &Only(Some(Arc::new(row))),
-    };
+    let row = Row { kv: kv.to_bytes(), ..Row::default() };
+    let state = Reading { root: index.view(), present: 5, records: &Only(Some(Arc::new(row))) };
     test(Before { state, compacted });
 }
 
 fn when(key: &'static str, result: CompareResult, operand: CompareOperand) -> Txn {
     Txn {
-        compares: vec![Compare {
-            key: Bytes::from(key),
-            range_end: Bytes::new(),
-            result,
-            operand,
-        }],
+        compares: vec![Compare { key: Bytes::from(key), range_end: Bytes::new(), result, operand }],
         ..Txn::default()
     }
 }
@@ -112,10 +93,7 @@ fn absent_keys_are_zero_and_have_no_value() {
             assert_eq!(decided(&before, &when("none", NotEqual, operand(0))), [false]);
         }
         for result in [Equal, NotEqual, Less, Greater] {
-            assert_eq!(
-                decided(&before, &when("none", result, Value(Bytes::new()))),
-                [false]
-            );
+            assert_eq!(decided(&before, &when("none", result, Value(Bytes::new()))), [false]);
         }
     });
 }
@@ -123,10 +101,7 @@ fn absent_keys_are_zero_and_have_no_value() {
 #[test]
 fn only_the_chosen_path_is_decided_and_checked() {
     let nested = when("k", CompareResult::Equal, CompareOperand::Version(0));
-    let future = TxnOp::Range(Range {
-        revision: 6,
-        ..Range::default()
-    });
+    let future = TxnOp::Range(Range { revision: 6, ..Range::default() });
     let txn = Txn {
         success: vec![TxnOp::Txn(nested.clone()), TxnOp::Txn(Txn::default())],
         failure: vec![future.clone()],
@@ -136,15 +111,9 @@ fn only_the_chosen_path_is_decided_and_checked() {
         assert_eq!(decided(&before, &txn), [true, false, true]);
         let decisions = before.decide(&txn).unwrap();
         assert_eq!(before.check(&txn, &decisions, |_| false), Ok(()));
-        let taken = Txn {
-            success: vec![future.clone()],
-            ..Txn::default()
-        };
+        let taken = Txn { success: vec![future.clone()], ..Txn::default() };
         let decisions = before.decide(&taken).unwrap();
-        assert_eq!(
-            before.check(&taken, &decisions, |_| false),
-            Err(Rejected::FutureRevision)
-        );
+        assert_eq!(before.check(&taken, &decisions, |_| false), Err(Rejected::FutureRevision));
     });
 }
 
@@ -152,10 +121,7 @@ fn only_the_chosen_path_is_decided_and_checked() {
 #[test]
 fn negative_revisions_are_compacted_but_for_minus_one_before_the_first_compaction() {
     let reads = |revision| Txn {
-        success: vec![TxnOp::Range(Range {
-            revision,
-            ..Range::default()
-        })],
+        success: vec![TxnOp::Range(Range { revision, ..Range::default() })],
         ..Txn::default()
     };
     for (compacted, revision, expected) in [
@@ -170,11 +136,7 @@ fn negative_revisions_are_compacted_but_for_minus_one_before_the_first_compactio
         with_state(compacted, |before| {
             let txn = reads(revision);
             let decisions = before.decide(&txn).unwrap();
-            assert_eq!(
-                before.check(&txn, &decisions, |_| true),
-                expected,
-                "{compacted:?} {revision}"
-            );
+            assert_eq!(before.check(&txn, &decisions, |_| true), expected, "{compacted:?} {revision}");
         });
     }
 }
@@ -186,20 +148,13 @@ fn keeping_a_field_of_a_key_deleted_before_is_rejected() {
         range_end: Bytes::from_static(b"\0"),
         prev_kv: false,
     });
-    let touch = TxnOp::Put(Put {
-        key: Bytes::from_static(b"k"),
-        ignore_value: true,
-        ..Put::default()
-    });
+    let touch = TxnOp::Put(Put { key: Bytes::from_static(b"k"), ignore_value: true, ..Put::default() });
     with_state(None, |before| {
         for (ops, expected) in [
             (vec![touch.clone(), delete.clone()], Ok(())),
             (vec![delete.clone(), touch.clone()], Err(Rejected::KeyNotFound)),
         ] {
-            let txn = Txn {
-                success: ops,
-                ..Txn::default()
-            };
+            let txn = Txn { success: ops, ..Txn::default() };
             let decisions = before.decide(&txn).unwrap();
             assert_eq!(before.check(&txn, &decisions, |_| true), expected);
         }
@@ -208,23 +163,11 @@ fn keeping_a_field_of_a_key_deleted_before_is_rejected() {
 
 #[test]
 fn nested_reads_are_not_read_only_and_nested_puts_count() {
-    let reads = Txn {
-        success: vec![TxnOp::Range(Range::default())],
-        ..Txn::default()
-    };
+    let reads = Txn { success: vec![TxnOp::Range(Range::default())], ..Txn::default() };
     assert!(is_read_only(&reads));
-    let nested = Txn {
-        failure: vec![TxnOp::Txn(reads)],
-        ..Txn::default()
-    };
+    let nested = Txn { failure: vec![TxnOp::Txn(reads)], ..Txn::default() };
     assert!(!is_read_only(&nested) && !has_put(&nested));
-    let puts = Txn {
-        failure: vec![TxnOp::Put(Put::default())],
-        ..Txn::default()
-    };
-    let nested = Txn {
-        success: vec![TxnOp::Txn(puts)],
-        ..Txn::default()
-    };
+    let puts = Txn { failure: vec![TxnOp::Put(Put::default())], ..Txn::default() };
+    let nested = Txn { success: vec![TxnOp::Txn(puts)], ..Txn::default() };
     assert!(has_put(&nested));
 }

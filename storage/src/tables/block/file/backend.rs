@@ -26,10 +26,7 @@ impl StorageBackend for Backend {
             Ok(self.0.read_blocks(offset / BLOCK_BYTES as u64, out)?)
         } else {
             // An intact block refers to a page beyond the end, so the file was truncated.
-            Err(self
-                .0
-                .damaged(block_offset(offset / BLOCK_BYTES as u64), "a page is missing")
-                .into())
+            Err(self.0.damaged(block_offset(offset / BLOCK_BYTES as u64), "a page is missing").into())
         }
     }
 

@@ -38,21 +38,11 @@ impl Head {
     pub(in crate::tables) fn read(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, Fault> {
         let file_bytes = file.length().map_err(|error| Fault::io("measure", path, error))?;
         if file_bytes < GROUPS_START {
-            return Err(Fault::damaged(
-                path,
-                file_bytes,
-                "the file is too short to be a database",
-            ));
+            return Err(Fault::damaged(path, file_bytes, "the file is too short to be a database"));
         }
         let mut bytes = vec![0; GROUPS_START as usize];
-        file.read_exact_at(&mut bytes, 0)
-            .map_err(|error| Fault::io("read", path, error))?;
-        Ok(Self {
-            file,
-            path: path.to_owned(),
-            file_bytes,
-            bytes,
-        })
+        file.read_exact_at(&mut bytes, 0).map_err(|error| Fault::io("read", path, error))?;
+        Ok(Self { file, path: path.to_owned(), file_bytes, bytes })
     }
 
     /// Fails with [`Fault::Unusable`] for another format, and with [`Fault::Damaged`] for a corrupt

@@ -142,16 +142,8 @@ impl Space {
 /// The first failure of a file; [`Fault`] holds an `io::Error`, which cannot be cloned.
 #[derive(Debug, Clone)]
 enum Failure {
-    Io {
-        operation: &'static str,
-        kind: io::ErrorKind,
-        code: Option<i32>,
-        text: String,
-    },
-    Damaged {
-        offset: u64,
-        what: &'static str,
-    },
+    Io { operation: &'static str, kind: io::ErrorKind, code: Option<i32>, text: String },
+    Damaged { offset: u64, what: &'static str },
 }
 
 impl BlockFile {
@@ -200,17 +192,10 @@ impl BlockFile {
             return Ok(());
         }
         if blocks * (BLOCK_BYTES as u64) < self.length() {
-            return self
-                .file
-                .sync()
-                .map_err(|error| Fault::io("sync", &self.path, error));
+            return self.file.sync().map_err(|error| Fault::io("sync", &self.path, error));
         }
         let what = format!("the file is truncated: expected {blocks} blocks");
-        Err(Fault::damaged(
-            &self.path,
-            file_length(self.length() / BLOCK_BYTES as u64),
-            what,
-        ))
+        Err(Fault::damaged(&self.path, file_length(self.length() / BLOCK_BYTES as u64), what))
     }
 
     fn over(file: Arc<dyn DiskFile>, path: &Path, length: u64) -> Self {
@@ -247,9 +232,7 @@ impl BlockFile {
     /// Starts to read the file into the page cache, if it fits.
     pub(in crate::tables) fn warm(&self) -> Option<WarmingThread> {
         let groups = 0..groups_for(self.length() / BLOCK_BYTES as u64);
-        let checksum_pages = groups
-            .map(group_offset)
-            .map(|at| at..at + checksums::PAGE_BYTES as u64);
+        let checksum_pages = groups.map(group_offset).map(|at| at..at + checksums::PAGE_BYTES as u64);
         self.warming.start(self.disk_file(), checksum_pages.collect())
     }
 
@@ -284,12 +267,7 @@ impl BlockFile {
     /// Returns the first failure, as the fault that stops the member.
     pub(in crate::tables) fn failure(&self) -> Option<Fault> {
         Some(match self.failure.lock().clone()? {
-            Failure::Io {
-                operation,
-                kind,
-                code,
-                text,
-            } => {
+            Failure::Io { operation, kind, code, text } => {
                 let error = match code {
                     Some(code) => io::Error::from_raw_os_error(code),
                     None => io::Error::new(kind, text),
@@ -314,23 +292,17 @@ impl BlockFile {
     }
 
     fn damaged(&self, offset: u64, what: &'static str) -> io::Error {
-        self.failure
-            .lock()
-            .get_or_insert(Failure::Damaged { offset, what });
+        self.failure.lock().get_or_insert(Failure::Damaged { offset, what });
         io::Error::new(io::ErrorKind::InvalidData, what)
     }
 
     fn read_header(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let mut prefix = [0; HEADER_PREFIX_BYTES];
-        self.file
-            .read_exact_at(&mut prefix, SUPERBLOCK_BYTES)
-            .map_err(|error| self.failed("read", error))?;
+        self.file.read_exact_at(&mut prefix, SUPERBLOCK_BYTES).map_err(|error| self.failed("read", error))?;
         if !head::is_sealed(&prefix) {
             return Err(self.damaged(SUPERBLOCK_BYTES, "header checksum mismatch"));
         }
-        self.file
-            .read_exact_at(out, SUPERBLOCK_BYTES + offset)
-            .map_err(|error| self.failed("read", error))
+        self.file.read_exact_at(out, SUPERBLOCK_BYTES + offset).map_err(|error| self.failed("read", error))
     }
 
     fn write_header(&self, data: &[u8]) -> io::Result<()> {
@@ -338,9 +310,7 @@ impl BlockFile {
         head::seal(&mut header);
         self.header_copy.lock().follow(&header);
         self.space.lock().commits = true;
-        self.file
-            .write_all_at(&header, SUPERBLOCK_BYTES)
-            .map_err(|error| self.failed("write", error))
+        self.file.write_all_at(&header, SUPERBLOCK_BYTES).map_err(|error| self.failed("write", error))
     }
 
     fn read_blocks(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
@@ -368,9 +338,7 @@ impl BlockFile {
     fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
         throttle::yield_if_due();
         let all = first..first + (out.len() / BLOCK_BYTES) as u64;
-        self.run
-            .settle(&*self.file, &all)
-            .map_err(|error| self.failed("write", error))?;
+        self.run.settle(&*self.file, &all).map_err(|error| self.failed("write", error))?;
         for (number, run) in runs(first, out.len()) {
             self.file
                 .read_exact_at(&mut out[run], block_offset(number))
@@ -491,9 +459,7 @@ impl BlockFile {
         for (number, run) in runs(first, data.len()) {
             let content = &data[run];
             let group = self.group(number)?;
-            self.run
-                .write(&*self.file, number, content)
-                .map_err(|error| self.failed("write", error))?;
+            self.run.write(&*self.file, number, content).map_err(|error| self.failed("write", error))?;
             for (number, block) in (number..).zip(content.as_chunks::<BLOCK_BYTES>().0) {
                 group.set(place_in_group(number), block_crc(number, block));
             }
@@ -504,9 +470,7 @@ impl BlockFile {
 
     /// Writes the blocks that are buffered in `run` to the file.
     fn settle(&self) -> io::Result<()> {
-        self.run
-            .settle_all(&*self.file)
-            .map_err(|error| self.failed("write", error))
+        self.run.settle_all(&*self.file).map_err(|error| self.failed("write", error))
     }
 
     /// Returns the checksums of the group that has block `number`, and reads them if they are not cached.
@@ -525,9 +489,7 @@ impl BlockFile {
     fn resize(&self, length: u64) -> io::Result<()> {
         self.settle()?;
         let blocks = length.div_ceil(BLOCK_BYTES as u64);
-        self.file
-            .set_length(file_length(blocks))
-            .map_err(|error| self.failed("resize", error))?;
+        self.file.set_length(file_length(blocks)).map_err(|error| self.failed("resize", error))?;
         self.checksums.cut(groups_for(blocks));
         let before = self.length.swap(length, Ordering::AcqRel) / BLOCK_BYTES as u64;
         // The blocks that the file has gained are holes until they are written.
@@ -544,15 +506,11 @@ impl BlockFile {
         for first in (1..end).step_by(SECTOR_BLOCKS) {
             let group = self.group(first).map_err(|error| self.fault(error))?;
             let blocks = first..end.min(first + SECTOR_BLOCKS as u64);
-            if blocks
-                .clone()
-                .any(|number| group.get(place_in_group(number)) != 0)
-            {
+            if blocks.clone().any(|number| group.get(place_in_group(number)) != 0) {
                 continue;
             }
             content.resize((blocks.end - first) as usize * BLOCK_BYTES, 0);
-            self.read_run(first, &mut content)
-                .map_err(|error| self.fault(error))?;
+            self.read_run(first, &mut content).map_err(|error| self.fault(error))?;
             for (number, block) in blocks.zip(content.as_chunks::<BLOCK_BYTES>().0) {
                 group.set(place_in_group(number), block_crc(number, block));
             }
@@ -565,12 +523,9 @@ impl BlockFile {
     pub(in crate::tables) fn sync(&self) -> io::Result<()> {
         self.settle()?;
         self.write_changed_checksums()?;
-        self.write_back()
-            .and_then(|()| self.fsync())
-            .map_err(|error| self.failed("sync", error))?;
+        self.write_back().and_then(|()| self.fsync()).map_err(|error| self.failed("sync", error))?;
         // The copy is written only after the header is durable, so that one crash cannot tear both.
-        self.store_header_copy()
-            .map_err(|error| self.failed("write", error))?;
+        self.store_header_copy().map_err(|error| self.failed("write", error))?;
 
         // A sync without a write of the header, as when the file grows, is no part of a commit. The written
         // blocks then still count as free in the newest durable commit, and must stay protected from hole

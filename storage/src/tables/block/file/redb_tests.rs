@@ -76,10 +76,7 @@ impl std::fmt::Debug for HookedDisk {
 impl Disk for HookedDisk {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open(path, create)?;
-        Ok(Arc::new(HookedFile {
-            file,
-            disk: self.clone(),
-        }))
+        Ok(Arc::new(HookedFile { file, disk: self.clone() }))
     }
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         self.disk.list(directory)
@@ -157,15 +154,9 @@ fn value(main: u64) -> Bytes {
 }
 
 fn insert(tables: &Tables, mains: Range<u64>, durable: bool) -> Result<(), Fault> {
-    let row = |main| Row {
-        tombstone: false,
-        previous: None,
-        kv: value(main),
-    };
+    let row = |main| Row { tombstone: false, previous: None, kv: value(main) };
     let batch = WriteBatch {
-        rows: mains
-            .map(|main| (Revision::new(main, 0), Arc::new(row(main))))
-            .collect(),
+        rows: mains.map(|main| (Revision::new(main, 0), Arc::new(row(main)))).collect(),
         ..WriteBatch::default()
     };
     tables.write(&batch, durable)
@@ -173,10 +164,8 @@ fn insert(tables: &Tables, mains: Range<u64>, durable: bool) -> Result<(), Fault
 
 /// Deletes rows and makes the durable commits after which their pages are free, unless a reader holds them.
 fn delete(tables: &Tables, mains: Range<u64>) {
-    let batch = WriteBatch {
-        deletes: mains.map(|main| Revision::new(main, 0)).collect(),
-        ..WriteBatch::default()
-    };
+    let batch =
+        WriteBatch { deletes: mains.map(|main| Revision::new(main, 0)).collect(), ..WriteBatch::default() };
     tables.write(&batch, true).unwrap();
     for _ in 0..3 {
         tables.write(&WriteBatch::default(), true).unwrap();
@@ -219,11 +208,7 @@ fn a_page_that_a_reader_flushes_during_a_punch_survives() {
     // The reader starts between the check and the punch of a range that it is going to write to.
     let (disk, tables) = with_buffered_pages_in_planned_holes();
     let reader: Arc<Mutex<Option<JoinHandle<()>>>> = Arc::default();
-    let (started, file, commit) = (
-        reader.clone(),
-        tables.newest().engine.file.clone(),
-        tables.newest(),
-    );
+    let (started, file, commit) = (reader.clone(), tables.newest().engine.file.clone(), tables.newest());
     disk.set_hook(move |call| {
         let Call::Punch(bytes) = call else {
             return Ok(());
@@ -271,23 +256,16 @@ fn blocks_are_marked_as_written_before_they_reach_the_file() {
     read(&tables.newest(), COLD).unwrap();
     *disk.hook.lock() = None;
     let unmarked = unmarked.lock();
-    assert!(
-        !unmarked.is_empty() && unmarked.iter().all(|blocks| *blocks == 0),
-        "{unmarked:?}"
-    );
+    assert!(!unmarked.is_empty() && unmarked.iter().all(|blocks| *blocks == 0), "{unmarked:?}");
 }
 
 /// redb discards the error of a write that a reader makes, so the file has to remember it.
 #[test]
 fn a_failed_write_of_a_reader_is_a_fault() {
     let (disk, tables) = with_buffered_pages_in_planned_holes();
-    disk.disk
-        .fail_nth(1, Some(DiskOperation::Write), DiskError::Broken);
+    disk.disk.fail_nth(1, Some(DiskOperation::Write), DiskError::Broken);
     assert!(matches!(read(&tables.newest(), COLD), Err(Fault::Io { .. })));
-    assert!(matches!(
-        tables.write(&WriteBatch::default(), true),
-        Err(Fault::Io { .. })
-    ));
+    assert!(matches!(tables.write(&WriteBatch::default(), true), Err(Fault::Io { .. })));
 }
 
 #[test]
@@ -325,18 +303,12 @@ fn only_durable_commits_write_the_header_and_it_never_exceeds_the_durable_length
     };
     // `+` extends the file, `-` truncates it, `H` writes the header, `C` its copy, `S` syncs.
     let non_durable = outline(&|| insert(&tables, COLD, false).unwrap());
-    assert!(
-        !non_durable.is_empty() && non_durable.replace("+S", "").is_empty(),
-        "{non_durable}"
-    );
+    assert!(!non_durable.is_empty() && non_durable.replace("+S", "").is_empty(), "{non_durable}");
     let durable = outline(&|| insert(&tables, DELETED, true).unwrap());
     assert_eq!(durable.replace("+S", ""), "HSHSCS");
     let shrinking = outline(&|| delete(&tables, COLD.start..DELETED.end));
     assert!(shrinking.contains('-'), "{shrinking}");
-    assert_eq!(
-        shrinking.replace("+S", "").replace("CS-", "CS"),
-        "HSHSCS".repeat(4)
-    );
+    assert_eq!(shrinking.replace("+S", "").replace("CS-", "CS"), "HSHSCS".repeat(4));
 }
 
 /// The process dies between extending the file and syncing it, and the power fails while the next one

@@ -21,9 +21,7 @@ impl BlockFile {
     /// Returns the verified content of `blocks`, or `None` if they are not all in the file.
     pub(in crate::tables) fn read_range(&self, blocks: Range<u64>) -> Result<Option<Vec<u8>>, Fault> {
         let mut content = None;
-        self.read_checked(&[blocks], &mut Vec::new(), |_, read| {
-            content = Some(read.to_vec())
-        })?;
+        self.read_checked(&[blocks], &mut Vec::new(), |_, read| content = Some(read.to_vec()))?;
         Ok(content)
     }
 
@@ -38,9 +36,7 @@ impl BlockFile {
         let mut checked = Ok(());
         self.read_scattered(wanted, buffer, |place, content| {
             if checked.is_ok() {
-                checked = self
-                    .check_blocks(wanted[place].start, content)
-                    .map(|()| visit(place, content));
+                checked = self.check_blocks(wanted[place].start, content).map(|()| visit(place, content));
             }
         })?;
         checked.map_err(|error| self.fault(error))
@@ -85,8 +81,7 @@ impl BlockFile {
                 read_ahead.advance_to(block_offset(run.start));
             }
             if !is_read {
-                self.read_run(run.start, &mut buffer[..length])
-                    .map_err(|error| self.fault(error))?;
+                self.read_run(run.start, &mut buffer[..length]).map_err(|error| self.fault(error))?;
             }
             for place in places {
                 visit(place, &buffer[bytes_within(run.start, &wanted[place])]);
@@ -104,14 +99,9 @@ impl BlockFile {
     /// counts as a miss, which leaves it to an ordinary read.
     fn read_run_if_cached(&self, first: u64, out: &mut [u8]) -> bool {
         throttle::yield_if_due();
-        !self
-            .run
-            .holds_any(&(first..first + (out.len() / BLOCK_BYTES) as u64))
+        !self.run.holds_any(&(first..first + (out.len() / BLOCK_BYTES) as u64))
             && runs(first, out.len()).all(|(number, run)| {
-                matches!(
-                    self.file.read_cached_at(&mut out[run], block_offset(number)),
-                    Ok(true)
-                )
+                matches!(self.file.read_cached_at(&mut out[run], block_offset(number)), Ok(true))
             })
     }
 

@@ -28,10 +28,7 @@ fn parts_follow_each_other_and_have_as_many_blocks_each() {
     assert_eq!(in_each(&blocks), [2 * PART_BLOCKS; PARTS_MAX as usize]);
     // One sync of all of them kept the logs of all members waiting for up to 0.4 s under puts of 16 KiB.
     blocks.insert(20_000..20_000 + 2 * RESTED_BLOCKS_MAX - blocks.len());
-    assert_eq!(
-        in_each(&blocks),
-        [2 * RESTED_BLOCKS_MAX / PARTS_MAX; PARTS_MAX as usize]
-    );
+    assert_eq!(in_each(&blocks), [2 * RESTED_BLOCKS_MAX / PARTS_MAX; PARTS_MAX as usize]);
 }
 
 const PATH: &str = "/d/db";
@@ -118,11 +115,7 @@ fn what_was_written_is_read_whatever_waits_to_be_written_with_it() {
         if next == 0 || next + 20 > blocks || random.chance(1, 12) {
             next = start + random.below(50);
         }
-        let count = if random.chance(1, 40) {
-            17
-        } else {
-            1 + random.below(3)
-        };
+        let count = if random.chance(1, 40) { 17 } else { 1 + random.below(3) };
         let data = vec![step.to_le_bytes(); count as usize * BLOCK_BYTES / 4].concat();
         file.write_blocks(next, &data).unwrap();
         written.extend((next..next + count).map(|number| (number, step)));
@@ -140,11 +133,7 @@ fn what_was_written_is_read_whatever_waits_to_be_written_with_it() {
     for number in 10..30 {
         file.write_blocks(number, &[1; BLOCK_BYTES]).unwrap();
     }
-    assert_eq!(
-        disk.operations() - before,
-        3,
-        "what was left, the first one, and sixteen"
-    );
+    assert_eq!(disk.operations() - before, 3, "what was left, the first one, and sixteen");
     written.extend((10..30).map(|number| (number, 0x0101_0101)));
     file.sync().unwrap();
     let again = BlockFile::over(stored, Path::new(PATH), file.length());

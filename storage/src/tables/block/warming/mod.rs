@@ -211,10 +211,7 @@ impl Pass {
         for bytes in reads {
             // An error may concern a free page, or a part that has been truncated. A read that needs the
             // page reports it.
-            let _ = file.read_exact_at(
-                &mut self.buffer[..(bytes.end - bytes.start) as usize],
-                bytes.start,
-            );
+            let _ = file.read_exact_at(&mut self.buffer[..(bytes.end - bytes.start) as usize], bytes.start);
         }
         self.operations = next_operations(self.operations, began.elapsed());
         continues

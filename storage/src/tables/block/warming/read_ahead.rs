@@ -27,13 +27,8 @@ pub(in crate::tables) struct ReadAhead<'a> {
 impl<'a> ReadAhead<'a> {
     /// Submits the first batch of `wanted`.
     pub(super) fn new(file: &'a dyn DiskFile, wanted: Vec<Range<u64>>, operations: &'a AtomicU64) -> Self {
-        let mut read_ahead = Self {
-            file,
-            rest: wanted.into_iter(),
-            operations,
-            newest_batch: 0,
-            reached: None,
-        };
+        let mut read_ahead =
+            Self { file, rest: wanted.into_iter(), operations, newest_batch: 0, reached: None };
         read_ahead.submit_batch();
         read_ahead
     }

@@ -17,11 +17,7 @@ struct Recorder {
 
 impl Recorder {
     fn new(data: impl IntoIterator<Item = Range<u64>>, room_bytes: u64) -> Self {
-        Self {
-            data: data.into_iter().collect(),
-            room_bytes,
-            ..Self::default()
-        }
+        Self { data: data.into_iter().collect(), room_bytes, ..Self::default() }
     }
 
     fn has_read(&self, bytes: &Range<u64>) -> bool {
@@ -32,11 +28,7 @@ impl Recorder {
     }
 
     fn bytes_read(&self) -> u64 {
-        self.announced
-            .lock()
-            .iter()
-            .map(|read| read.end - read.start)
-            .sum()
+        self.announced.lock().iter().map(|read| read.end - read.start).sum()
     }
 }
 
@@ -49,11 +41,7 @@ impl DiskFile for Recorder {
     }
     fn read_exact_at(&self, _: &mut [u8], _: u64) -> io::Result<()> {
         self.in_flight.lock().0 -= 1;
-        if self.fails {
-            Err(io::Error::other("bad sector"))
-        } else {
-            Ok(())
-        }
+        if self.fails { Err(io::Error::other("bad sector")) } else { Ok(()) }
     }
     fn cache_room_bytes(&self) -> Option<u64> {
         Some(self.room_bytes)
@@ -90,11 +78,7 @@ fn pass_over(file: &Recorder) {
 
 /// Returns `count` pages that are spread over the first `bytes` of a file.
 fn pages(count: u64, bytes: u64) -> Vec<Range<u64>> {
-    Vec::from_iter(
-        (0..count)
-            .map(|page| page * (bytes / count))
-            .map(|at| at..at + 4096),
-    )
+    Vec::from_iter((0..count).map(|page| page * (bytes / count)).map(|at| at..at + 4096))
 }
 
 #[test]
@@ -116,19 +100,12 @@ fn the_first_pages_precede_those_of_a_lookup() {
     warming.begin(&file, vec![first.clone()]).unwrap();
     warming.announce(&file, pages(100, 800 * MIB));
     let announced = file.announced.lock();
-    assert_eq!(
-        announced.iter().find(|read| read.end - read.start == 4096),
-        Some(&first)
-    );
+    assert_eq!(announced.iter().find(|read| read.end - read.start == 4096), Some(&first));
 }
 
 #[test]
 fn only_a_file_that_fits_into_memory_gets_a_pass() {
-    let has_pass = |room| {
-        Warming::new()
-            .begin(&Recorder::new(Some(0..70 * MIB), room), Vec::new())
-            .is_some()
-    };
+    let has_pass = |room| Warming::new().begin(&Recorder::new(Some(0..70 * MIB), room), Vec::new()).is_some();
     assert!(has_pass(80 * MIB));
     assert!(!has_pass(79 * MIB));
 }
@@ -150,10 +127,7 @@ fn a_large_lookup_gets_its_pages_without_filling_the_queue_and_advances_the_pass
     assert!(wanted.iter().all(|bytes| file.has_read(bytes)));
     assert!(file.in_flight.lock().1 <= OPERATIONS_MAX);
     assert!(file.has_read(&(0..16 * MIB)));
-    assert!(
-        file.bytes_read() < 300 * MIB,
-        "the lookup has waited for the pass"
-    );
+    assert!(file.bytes_read() < 300 * MIB, "the lookup has waited for the pass");
 }
 
 #[test]
@@ -211,17 +185,13 @@ fn the_size_of_a_turn_settles_at_what_the_volume_serves_in_its_time() {
             transfer.max(Duration::from_secs(operations) / operations_per_second)
         };
         for first in [OPERATIONS_MIN, OPERATIONS_MAX] {
-            let operations = (0..10).fold(first, |operations, _| {
-                next_operations(operations, time(operations))
-            });
+            let operations =
+                (0..10).fold(first, |operations, _| next_operations(operations, time(operations)));
             assert!(time(operations) <= TURN_TIME);
             let mib = chunks_of_turn(operations) as f64 / 4.0 / time(operations).as_secs_f64();
             assert!(mib * 100.0 >= f64::from(mib_per_second * share), "{mib}");
         }
     }
-    assert_eq!(
-        next_operations(OPERATIONS_MIN, Duration::from_secs(2)),
-        OPERATIONS_MIN
-    );
+    assert_eq!(next_operations(OPERATIONS_MIN, Duration::from_secs(2)), OPERATIONS_MIN);
     assert_eq!(next_operations(OPERATIONS_MAX, Duration::ZERO), OPERATIONS_MAX);
 }

@@ -27,11 +27,7 @@ pub(super) struct KeptPages {
 impl KeptPages {
     /// Creates an empty cache for `bytes` of pages.
     pub(super) fn new(bytes: usize) -> Self {
-        Self {
-            capacity: bytes / PAGE_BYTES,
-            pages: RwLock::default(),
-            misses: AtomicUsize::new(0),
-        }
+        Self { capacity: bytes / PAGE_BYTES, pages: RwLock::default(), misses: AtomicUsize::new(0) }
     }
 
     pub(super) fn get(&self, page: PageNumber) -> Option<Arc<[u8]>> {

@@ -168,8 +168,7 @@ impl<const KEY_BYTES: usize> Cursor<KEY_BYTES> {
             for place in leaf.keys.partition_point(|key| *key < self.from)..leaf.keys.len() {
                 let start = self.values.len();
                 self.values.extend_from_slice(leaf.value(place)?);
-                self.entries
-                    .push_back((leaf.keys[place], start..self.values.len()));
+                self.entries.push_back((leaf.keys[place], start..self.values.len()));
             }
             Some(())
         };

@@ -21,20 +21,12 @@ fn scratch() -> (tempfile::TempDir, Tables) {
 }
 
 fn row(main: u64, bytes: usize) -> Row {
-    Row {
-        tombstone: false,
-        previous: None,
-        kv: Bytes::from(vec![main as u8; bytes]),
-    }
+    Row { tombstone: false, previous: None, kv: Bytes::from(vec![main as u8; bytes]) }
 }
 
 fn write(tables: &Tables, rows: &Model, deletes: Vec<Revision>, durable: bool) {
     let rows = rows.iter().map(|(at, row)| (*at, Arc::new(row.clone())));
-    let batch = WriteBatch {
-        rows: rows.collect(),
-        deletes,
-        ..WriteBatch::default()
-    };
+    let batch = WriteBatch { rows: rows.collect(), deletes, ..WriteBatch::default() };
     tables.write(&batch, durable).unwrap();
 }
 
@@ -59,9 +51,7 @@ fn scanned(reader: &ReadTxn, from: Revision) -> Model {
 
 /// All revisions that a test of `mains` transactions can have, and some that it has not.
 fn revisions(mains: u64) -> Vec<Revision> {
-    (0..mains + 3)
-        .flat_map(|main| (0..3).map(move |sub| Revision::new(main, sub)))
-        .collect()
+    (0..mains + 3).flat_map(|main| (0..3).map(move |sub| Revision::new(main, sub))).collect()
 }
 
 proptest! {
@@ -134,9 +124,7 @@ proptest! {
 fn a_high_tree_is_read_before_and_after_reopening() {
     let (directory, tables) = scratch();
     // A row has a page for itself, and a branch some hundred children.
-    let model: Model = (2..16_002)
-        .map(|main| (Revision::new(main, 0), row(main, 2_500)))
-        .collect();
+    let model: Model = (2..16_002).map(|main| (Revision::new(main, 0), row(main, 2_500))).collect();
     write(&tables, &model, Vec::new(), true);
     let all = revisions(16_002);
     let reader = tables.bulk_for(usize::MAX).expect("a durable commit");
@@ -157,9 +145,7 @@ fn a_reader_outlasts_appends_and_later_durable_commits() {
     let (_directory, tables) = scratch();
     let rows = |mains: std::ops::Range<u64>| -> Model {
         let size = |main| [300, 2_500, 9_000][main as usize % 3];
-        mains
-            .map(|main| (Revision::new(main, 0), row(main, size(main))))
-            .collect()
+        mains.map(|main| (Revision::new(main, 0), row(main, size(main)))).collect()
     };
     let durable = rows(2..1_000);
     write(&tables, &durable, Vec::new(), true);
@@ -212,9 +198,7 @@ fn a_reader_is_let_go_when_nobody_has_asked_for_long() {
 #[test]
 fn a_damaged_branch_is_not_followed() {
     let (directory, tables) = scratch();
-    let model: Model = (2..600)
-        .map(|main| (Revision::new(main, 0), row(main, 2_500)))
-        .collect();
+    let model: Model = (2..600).map(|main| (Revision::new(main, 0), row(main, 2_500))).collect();
     write(&tables, &model, Vec::new(), true);
     let reader = tables.bulk_for(usize::MAX).expect("a durable commit");
     let tree = &reader.bulk.as_ref().unwrap().rows;
@@ -236,12 +220,7 @@ fn a_damaged_branch_is_not_followed() {
 #[test]
 fn many_rows_are_looked_up_in_bulk_however_large_the_table_is() {
     let (_directory, tables) = scratch();
-    write(
-        &tables,
-        &Model::from([(Revision::new(2, 0), row(2, 10))]),
-        Vec::new(),
-        true,
-    );
+    write(&tables, &Model::from([(Revision::new(2, 0), row(2, 10))]), Vec::new(), true);
     tables.bulk.lock().leaf_bytes = 1 << 40;
     assert!(tables.bulk_for(10_000).is_some());
     assert!(tables.bulk_for(100).is_none(), "the engine's cache holds these");
@@ -250,17 +229,12 @@ fn many_rows_are_looked_up_in_bulk_however_large_the_table_is() {
 #[test]
 fn damage_is_found() {
     let (directory, tables) = scratch();
-    let model: Model = (2..3_000)
-        .map(|main| (Revision::new(main, 0), row(main, 300)))
-        .collect();
+    let model: Model = (2..3_000).map(|main| (Revision::new(main, 0), row(main, 300))).collect();
     write(&tables, &model, Vec::new(), true);
     let path = directory.path().join("db");
     let mut bytes = std::fs::read(&path).unwrap();
     let needle = vec![2_000u64 as u8; 300];
-    let at = bytes
-        .windows(needle.len())
-        .position(|part| part == needle)
-        .unwrap();
+    let at = bytes.windows(needle.len()).position(|part| part == needle).unwrap();
     bytes[at] ^= 4;
     std::fs::write(&path, bytes).unwrap();
     let all = revisions(3_000);
@@ -298,9 +272,7 @@ fn a_short_list_that_is_repeated_stops_reading_the_file() {
     crate::disk::Disk::create_directory(&disk, "/snap".as_ref()).unwrap();
     // The tree keeps 256 leaves, and each row has a leaf for itself.
     let tables = Tables::open(Arc::new(disk.clone()), "/snap/db".as_ref(), 4 << 20).unwrap();
-    let model: Model = (2..2_002)
-        .map(|main| (Revision::new(main, 0), row(main, 2_500)))
-        .collect();
+    let model: Model = (2..2_002).map(|main| (Revision::new(main, 0), row(main, 2_500))).collect();
     write(&tables, &model, Vec::new(), true);
     let reads_file = |list: u64, rows: u64| {
         let revisions =
@@ -313,10 +285,7 @@ fn a_short_list_that_is_repeated_stops_reading_the_file() {
     for is_first in [true, false] {
         assert!((0..6).all(|list| reads_file(list, 40) == is_first));
     }
-    assert!(
-        (0..200).any(|_| !reads_file(7, 40)),
-        "a full cache follows the reads"
-    );
+    assert!((0..200).any(|_| !reads_file(7, 40)), "a full cache follows the reads");
 }
 
 #[test]
@@ -326,9 +295,7 @@ fn a_read_that_must_not_wait_returns_its_row_or_gives_up() {
     crate::disk::Disk::create_directory(&disk, "/snap".as_ref()).unwrap();
     let tables = Tables::open(Arc::new(disk), "/snap/db".as_ref(), 1 << 20).unwrap();
     let size = |main| [300, 2_500, 9_000][main as usize % 3];
-    let model: Model = (2..100)
-        .map(|main| (Revision::new(main, 0), row(main, size(main))))
-        .collect();
+    let model: Model = (2..100).map(|main| (Revision::new(main, 0), row(main, size(main)))).collect();
     write(&tables, &model, Vec::new(), true);
     let mut hits = 0;
     for (revision, row) in &model {
@@ -348,9 +315,7 @@ fn a_prefetch_keeps_the_reader_beyond_a_deletion_only_after_a_miss() {
         disk.simulate_page_cache(1);
         crate::disk::Disk::create_directory(&disk, "/snap".as_ref()).unwrap();
         let tables = Tables::open(Arc::new(disk.clone()), "/snap/db".as_ref(), 1 << 20).unwrap();
-        let model: Model = (2..200)
-            .map(|main| (Revision::new(main, 0), row(main, 2_500)))
-            .collect();
+        let model: Model = (2..200).map(|main| (Revision::new(main, 0), row(main, 2_500))).collect();
         write(&tables, &model, Vec::new(), true);
         let deletes = Vec::from_iter((first..200).step_by(8).map(|main| Revision::new(main, 0)));
         tables.prefetch(&deletes).unwrap();

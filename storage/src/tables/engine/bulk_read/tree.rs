@@ -151,9 +151,7 @@ impl<const KEY_BYTES: usize> Tree<KEY_BYTES> {
         };
         if let Some(kept) = kept {
             level.retain(|(page, wanted)| {
-                kept.get(*page)
-                    .inspect(|content| visit(wanted.clone(), content))
-                    .is_none()
+                kept.get(*page).inspect(|content| visit(wanted.clone(), content)).is_none()
             });
         }
         if level.is_empty() {
@@ -237,12 +235,7 @@ impl<'a, const KEY_BYTES: usize> Branch<'a, KEY_BYTES> {
 
 /// Returns a number that sorts like `key`, and that the CPU compares without branching.
 fn number<const KEY_BYTES: usize>(key: &[u8; KEY_BYTES]) -> u128 {
-    const {
-        assert!(
-            8 <= KEY_BYTES && KEY_BYTES <= 16,
-            "its first and last eight bytes are all"
-        )
-    };
+    const { assert!(8 <= KEY_BYTES && KEY_BYTES <= 16, "its first and last eight bytes are all") };
     let word = |bytes: Option<&[u8; 8]>| u128::from(u64::from_be_bytes(*bytes.expect("asserted above")));
     word(key.first_chunk()) << 64 | word(key.last_chunk())
 }
@@ -264,11 +257,7 @@ impl<'a, const KEY_BYTES: usize> Leaf<'a, KEY_BYTES> {
         let keys_start = LEAF_HEAD_BYTES + VALUE_END_BYTES * entries;
         let values_start = keys_start + KEY_BYTES * entries;
         let (keys, _) = page.get(keys_start..values_start)?.as_chunks::<KEY_BYTES>();
-        Some(Self {
-            page,
-            keys,
-            values_start,
-        })
+        Some(Self { page, keys, values_start })
     }
 
     /// Returns the value of the key at `place`.

@@ -82,10 +82,7 @@ impl Undo {
         has_start_time: bool,
     ) -> Result<Self, CommandError> {
         let job = Job::of(arguments, origin, Selection::or_all, "skip-conflicts")?;
-        let (from, to) = (
-            arguments.number("from-revision")?,
-            arguments.number("to-revision")?,
-        );
+        let (from, to) = (arguments.number("from-revision")?, arguments.number("to-revision")?);
         let has_start = has_start_time || from.is_some();
         if !has_start && !matches!(job.selection, Selection::Namespace { .. }) {
             let flags = match origin {
@@ -100,13 +97,7 @@ impl Undo {
         if revisions.is_empty() {
             return Err(CommandError::syntax("--from-revision is after --to-revision"));
         }
-        Ok(Self {
-            job,
-            revisions,
-            authors,
-            has_start,
-            has_start_time,
-        })
+        Ok(Self { job, revisions, authors, has_start, has_start_time })
     }
 
     /// Returns an empty history of the namespace whose last deletion is to be undone, if that is the request.
@@ -143,18 +134,13 @@ impl Undo {
     pub(crate) fn rewind(&self, tally: Tally) -> Result<Rewind, CommandError> {
         let firsts = || tally.keys.values().map(|touched| touched.first);
         let Some((oldest, newest)) = firsts().min().zip(firsts().max()) else {
-            let authors: Vec<_> = tally
-                .other_authors
-                .iter()
-                .map(|name| bounded(Authors::shown(name)))
-                .collect();
+            let authors: Vec<_> =
+                tally.other_authors.iter().map(|name| bounded(Authors::shown(name))).collect();
             let advice = match authors.is_empty() {
                 true => format!("`kelson {} history` lists the changes", self.job.origin.name()),
                 false => format!("the authors of those changes include {}", authors.join(", ")),
             };
-            return Err(CommandError::Failed(format!(
-                "no change matches the selection; {advice}"
-            )));
+            return Err(CommandError::Failed(format!("no change matches the selection; {advice}")));
         };
         let tally = Arc::new(tally);
         let (shared, identity) = (tally.clone(), identity_key(&self.job.root));
@@ -162,11 +148,7 @@ impl Undo {
             Some(touched) => revision < touched.first,
             None => key == identity,
         };
-        Ok(Rewind {
-            revisions: oldest - 1..=newest - 1,
-            filter: Arc::new(filter),
-            tally,
-        })
+        Ok(Rewind { revisions: oldest - 1..=newest - 1, filter: Arc::new(filter), tally })
     }
 
     /// Prints the plan, and writes it if the flags say so. `merge` is the result of `rewind`, and `source`
@@ -190,10 +172,8 @@ impl Undo {
             )));
         }
         let (steps, remarks) = self.plan(tally, merge, cluster)?;
-        let heading = format!(
-            "changes to undo: {}, at revisions {first} to {last} of {source}",
-            tally.changes()
-        );
+        let heading =
+            format!("changes to undo: {}, at revisions {first} to {last} of {source}", tally.changes());
         print(output, &heading, &steps, &remarks).map_err(|error| unprintable(&error))?;
         let conflicts = count(&steps, Action::Conflict);
         let plan = Plan {
@@ -229,12 +209,7 @@ impl Undo {
         merge: &Merge,
         cluster: &mut Cluster,
     ) -> Result<(Vec<Step>, HashMap<Bytes, Remarks>), CommandError> {
-        let Job {
-            root,
-            on_conflict,
-            should_write,
-            ..
-        } = &self.job;
+        let Job { root, on_conflict, should_write, .. } = &self.job;
         let mut steps = Vec::with_capacity(tally.keys.len());
         for key in tally.keys.keys() {
             let record = merge.get(key).map_err(scratch_failed)?.unwrap_or_default();
@@ -243,11 +218,7 @@ impl Undo {
         }
         steps.sort_by_cached_key(|step| match step.existed() {
             true => (false, step.create_revision, step.key.clone()),
-            false => (
-                true,
-                -tally.keys[&step.key[..]].first.cast_signed(),
-                step.key.clone(),
-            ),
+            false => (true, -tally.keys[&step.key[..]].first.cast_signed(), step.key.clone()),
         });
         let mut remarks = HashMap::new();
         let decide = |step: &Step, old_value: Option<&[u8]>, record: Option<&Record>| {
@@ -263,22 +234,12 @@ impl Undo {
             let conflict = tally.keys[&step.key[..]].conflict(record);
             let is_held_back = conflict.is_some() && *on_conflict != Action::Replace;
             if conflict.is_some() || !should_write {
-                let diff = if *should_write {
-                    String::new()
-                } else {
-                    diff::render(value, old_value)
-                };
+                let diff = if *should_write { String::new() } else { diff::render(value, old_value) };
                 remarks.insert(step.key.clone(), Remarks { conflict, diff });
             }
             if is_held_back { *on_conflict } else { action }
         };
-        plan::compare(
-            &mut steps.iter_mut().collect::<Vec<_>>(),
-            merge,
-            cluster,
-            root,
-            decide,
-        )?;
+        plan::compare(&mut steps.iter_mut().collect::<Vec<_>>(), merge, cluster, root, decide)?;
         Ok((steps, remarks))
     }
 }
@@ -302,12 +263,7 @@ fn print(
     }
     for (step, Remarks { conflict, diff }) in conflicts {
         let conflict = conflict.as_deref().unwrap_or_default();
-        write!(
-            output,
-            "{}\t{}\t{conflict}\n{diff}",
-            step.action.name(),
-            escape(&step.key)
-        )?;
+        write!(output, "{}\t{}\t{conflict}\n{diff}", step.action.name(), escape(&step.key))?;
     }
     output.flush()
 }
@@ -315,14 +271,8 @@ fn print(
 /// Returns the last lines of the output. `next_step` says how to apply a plan that was only printed.
 /// `written` has the revision of each transaction.
 fn summary(steps: &[Step], next_step: Option<&str>, written: &[u64]) -> String {
-    let actions = [
-        Action::Create,
-        Action::Replace,
-        Action::Delete,
-        Action::Unchanged,
-        Action::Skip,
-        Action::Leased,
-    ];
+    let actions =
+        [Action::Create, Action::Replace, Action::Delete, Action::Unchanged, Action::Skip, Action::Leased];
     let [created, replaced, deleted, unchanged, skipped, leased] = actions.map(|action| count(steps, action));
     let rest = format!("{unchanged} unchanged, {skipped} skipped as conflicts, {leased} skipped as leased");
     if let Some(next_step) = next_step {

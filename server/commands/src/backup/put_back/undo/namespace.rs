@@ -35,11 +35,7 @@ struct Deletion {
 
 impl NamespaceHistory {
     pub(super) fn new(key: Vec<u8>) -> Self {
-        Self {
-            key,
-            phases: BTreeMap::new(),
-            marked_at: None,
-        }
+        Self { key, phases: BTreeMap::new(), marked_at: None }
     }
 
     /// Takes a change of any key.
@@ -59,32 +55,20 @@ impl NamespaceHistory {
         let is_before_mark = |seconds: u64| time_ms / 1000 + SKEW_SECONDS_MAX < seconds;
         self.last_deletion().is_some_and(|deletion| {
             deletion.has_predecessor
-                || self
-                    .marked_at
-                    .and_then(|(_, seconds)| seconds)
-                    .is_some_and(is_before_mark)
+                || self.marked_at.and_then(|(_, seconds)| seconds).is_some_and(is_before_mark)
         })
     }
 
     fn last_deletion(&self) -> Option<Deletion> {
         let is_part = |phase: &Option<Phase>| matches!(phase, None | Some(Phase::Terminating));
-        let mut changes = self
-            .phases
-            .iter()
-            .rev()
-            .skip_while(|(_, phase)| !is_part(phase))
-            .peekable();
+        let mut changes = self.phases.iter().rev().skip_while(|(_, phase)| !is_part(phase)).peekable();
         let (&newest, phase) = changes.next()?;
         let mut first = newest;
         while let Some((&revision, _)) = changes.next_if(|(_, phase)| **phase == Some(Phase::Terminating)) {
             first = revision;
         }
         // The deletion of a namespace that was put back while it was terminating ends there.
-        let next = self
-            .phases
-            .range(newest + 1..)
-            .next()
-            .map(|(revision, _)| revision - 1);
+        let next = self.phases.range(newest + 1..).next().map(|(revision, _)| revision - 1);
         Some(Deletion {
             first,
             last: if phase.is_none() { Some(newest) } else { next },
@@ -103,11 +87,7 @@ impl NamespaceHistory {
                 "the {origin} has no deletion of {key}; check the name and --etcd-prefix. If only its objects were deleted, {find}"
             )));
         };
-        if self
-            .phases
-            .range(..first)
-            .next_back()
-            .is_some_and(|(_, phase)| *phase == Some(Phase::Unreadable))
+        if self.phases.range(..first).next_back().is_some_and(|(_, phase)| *phase == Some(Phase::Unreadable))
         {
             return Err(CommandError::Failed(format!(
                 "{key} is encrypted, so the beginning of its deletion cannot be found; {find}"
@@ -138,15 +118,7 @@ mod tests {
                 _ => b"",
             };
             let version = i64::from(change != 'd');
-            history.observe(
-                revision,
-                &KeyValue {
-                    key: b"ns",
-                    value,
-                    version,
-                    ..KeyValue::default()
-                },
-            );
+            history.observe(revision, &KeyValue { key: b"ns", value, version, ..KeyValue::default() });
         }
         history
     }

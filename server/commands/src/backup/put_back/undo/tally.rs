@@ -35,12 +35,8 @@ impl Touched {
     /// Describes the change that makes the key a conflict, if there is one. The history can end before the
     /// present, so `record` is compared too.
     pub(super) fn conflict(&self, record: Option<&Record>) -> Option<String> {
-        let present = record.map(|record| {
-            (
-                record.mod_revision.cast_unsigned(),
-                crc32fast::hash(&record.value),
-            )
-        });
+        let present =
+            record.map(|record| (record.mod_revision.cast_unsigned(), crc32fast::hash(&record.value)));
         match (&self.other_change, present) {
             (Some(change), _) => Some(change.to_string()),
             (None, _) if present == self.result => None,
@@ -79,11 +75,7 @@ impl Tally {
         if let Some(touched) = self.keys.get_mut(kv.key) {
             touched.result = result;
         } else {
-            let touched = Touched {
-                first: *revision,
-                result,
-                other_change: None,
-            };
+            let touched = Touched { first: *revision, result, other_change: None };
             self.keys.insert(kv.key.into(), touched);
         }
         self.changes += 1;
@@ -94,15 +86,9 @@ impl Tally {
     pub(super) fn add_other(&mut self, change: &Change<'_>) {
         if let Some(touched) = self.keys.get_mut(change.kv.key) {
             touched.other_change.get_or_insert_with(|| {
-                let verb = if change.kv.version == 0 {
-                    "deleted"
-                } else {
-                    "changed"
-                };
+                let verb = if change.kv.version == 0 { "deleted" } else { "changed" };
                 let author = change.author.filter(|name| !name.is_empty());
-                let by = author
-                    .map(|name| format!(" by {}", bounded(name)))
-                    .unwrap_or_default();
+                let by = author.map(|name| format!(" by {}", bounded(name))).unwrap_or_default();
                 format!("{verb} at revision {}{by}", change.revision).into()
             });
         }

@@ -58,11 +58,7 @@ pub(super) struct Group<'a> {
 
 impl Census {
     pub(super) fn new(root: Root) -> Self {
-        Self {
-            root,
-            keys: HashMap::new(),
-            forms: HashSet::new(),
-        }
+        Self { root, keys: HashMap::new(), forms: HashSet::new() }
     }
 
     /// Adds the next change of the history.
@@ -99,10 +95,7 @@ impl Census {
         }
         let mut groups: Vec<_> = groups.into_values().collect();
         groups.sort_unstable_by_key(|group| {
-            (
-                std::cmp::Reverse(group.live_bytes + group.history_bytes),
-                group.prefix,
-            )
+            (std::cmp::Reverse(group.live_bytes + group.history_bytes), group.prefix)
         });
         groups
     }
@@ -117,11 +110,7 @@ impl Census {
     /// Returns each live key with the text of its form, in no order. A plain object among encrypted ones is
     /// marked with [`NOT_ENCRYPTED`].
     pub(super) fn live_keys(&self) -> impl Iterator<Item = (&[u8], String)> {
-        let live = || {
-            self.keys
-                .iter()
-                .filter_map(|(name, key)| Some((&**name, key.form.as_deref()?)))
-        };
+        let live = || self.keys.iter().filter_map(|(name, key)| Some((&**name, key.form.as_deref()?)));
         let encrypted = live().filter(|(_, form)| matches!(form, StoredAs::Encrypted(_)));
         let encrypted_groups: HashSet<_> = encrypted.map(|(name, _)| self.prefix_of(name)).collect();
         live().map(move |(name, form)| {
@@ -140,9 +129,7 @@ impl Census {
     /// Returns the number of live objects whose API version cannot be read.
     pub(super) fn count_of_unknown_version(&self) -> usize {
         let forms = self.keys.values().filter_map(|key| key.form.as_deref());
-        forms
-            .filter(|form| matches!(form, StoredAs::Encrypted(_) | StoredAs::Unreadable))
-            .count()
+        forms.filter(|form| matches!(form, StoredAs::Encrypted(_) | StoredAs::Unreadable)).count()
     }
 
     /// Returns the prefix of the group of `key`. It never includes the last part of a key, so `/app/a` is in

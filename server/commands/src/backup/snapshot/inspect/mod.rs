@@ -92,11 +92,7 @@ fn print_keys(census: &Census, wanted: &str, is_json: bool, output: &mut dyn Wri
     // A misspelled form must not look like proof that an encryption key is unused.
     if keys.is_empty() {
         let forms: BTreeSet<_> = census.live_keys().map(|(_, form)| form).collect();
-        let mut shown: Vec<_> = forms
-            .iter()
-            .map(String::as_str)
-            .take(SUGGESTED_FORMS_MAX)
-            .collect();
+        let mut shown: Vec<_> = forms.iter().map(String::as_str).take(SUGGESTED_FORMS_MAX).collect();
         shown.extend((forms.len() > SUGGESTED_FORMS_MAX).then_some("..."));
         shown.extend(forms.is_empty().then_some("none"));
         note += &format!("; forms that exist: {}", shown.join("; "));
@@ -143,28 +139,16 @@ fn print_table(census: &Census, output: &mut dyn Write) -> io::Result<()> {
     for group in &groups {
         let mut forms: Vec<_> = group.forms.iter().collect();
         forms.sort_by_key(|(_, keys)| std::cmp::Reverse(**keys));
-        let forms: Vec<_> = forms
-            .iter()
-            .map(|(form, keys)| format!("{form} {}", with_commas(**keys)))
-            .collect();
+        let forms: Vec<_> =
+            forms.iter().map(|(form, keys)| format!("{form} {}", with_commas(**keys))).collect();
         let live = bytes(group.live_bytes);
         let history = bytes(group.history_bytes);
-        row([
-            &name(group),
-            &with_commas(group.keys),
-            &live,
-            &history,
-            &forms.join("; "),
-        ])?;
+        row([&name(group), &with_commas(group.keys), &live, &history, &forms.join("; ")])?;
     }
     if let Some((name, key)) = census.most_history() {
         let revisions = with_commas(key.revisions);
         let size = bytes(key.history_bytes);
-        writeln!(
-            output,
-            "\nMost history: {}, {revisions} revisions, {size}",
-            bounded(name)
-        )?;
+        writeln!(output, "\nMost history: {}, {revisions} revisions, {size}", bounded(name))?;
     }
     Ok(())
 }

@@ -49,10 +49,7 @@ impl Additions {
             }
             assignments.push((name.to_owned(), value.to_owned()));
         }
-        Ok(Self {
-            archive: Archive::of(arguments).map_err(syntax_error)?,
-            assignments,
-        })
+        Ok(Self { archive: Archive::of(arguments).map_err(syntax_error)?, assignments })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -76,17 +73,12 @@ impl Additions {
     /// Returns the lines of the plan. `member` is one of those that get the additions, and runs with
     /// `etcds_settings` so far.
     pub(super) fn describe(&self, member: &DesiredMember, etcds_settings: &Variables) -> Vec<String> {
-        let flags = self
-            .assignments
-            .iter()
-            .map(|(name, _)| reverting_flag(member, name));
+        let flags = self.assignments.iter().map(|(name, _)| reverting_flag(member, name));
         let flags = flags.collect::<Vec<_>>().join(" ");
         let mut lines = Vec::from_iter((!flags.is_empty()).then(|| format!("Kelson starts with {flags}.")));
         let manifest = Unit::of_static_pod(Vec::new(), etcds_settings.clone());
         if member.is_static_pod() {
-            lines.extend(notices::replaced_flags(
-                [(&member.variables, &manifest)].into_iter(),
-            ));
+            lines.extend(notices::replaced_flags([(&member.variables, &manifest)].into_iter()));
         }
         if let Some(archive) = &self.archive {
             lines.push(format!(
@@ -152,20 +144,13 @@ impl Additions {
                             report.version
                         );
                     }
-                    probation.observe(
-                        cluster.now(),
-                        Destinations::required_by(&member.flattened),
-                        report,
-                    );
+                    probation.observe(cluster.now(), Destinations::required_by(&member.flattened), report);
                 }
                 match probation.state() {
                     Backups::Broken(cause) => bail!("{name} {cause}"),
                     Backups::Unproven => {
-                        doubt = Some(
-                            report
-                                .err()
-                                .unwrap_or_else(|| anyhow!("{name} has made no backup yet")),
-                        );
+                        doubt =
+                            Some(report.err().unwrap_or_else(|| anyhow!("{name} has made no backup yet")));
                     }
                     Backups::Unquestioned => {}
                 }

@@ -66,10 +66,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let additions = Additions::read(arguments)?;
     let follows_members = false;
     let (mut fleet, machines_mark) = inputs.connect(follows_members)?;
-    if !fleet
-        .world()
-        .is_ready_to_migrate(inputs.unfinished_migration().is_some())
-    {
+    if !fleet.world().is_ready_to_migrate(inputs.unfinished_migration().is_some()) {
         match resume(&inputs, fleet, image.as_deref(), &additions)? {
             Some(returned) => fleet = returned,
             None => return Ok(()),
@@ -164,18 +161,15 @@ fn begin(
         (true, None) => report.findings.problem(
             "Static pods need Kelson's image. Pass it with --image; see docs/kubernetes.md#kubeadm.",
         ),
-        (false, Some(_)) => report
-            .findings
-            .problem("--image is only for static pods, but systemd runs these members."),
+        (false, Some(_)) => {
+            report.findings.problem("--image is only for static pods, but systemd runs these members.")
+        }
         (true, Some(image)) => report.findings.warnings.extend(kubeadm::warning(image)),
         (false, None) => {}
     }
     if !additions.is_empty() {
         let mut surveys = report.surveys.values();
-        report
-            .findings
-            .problems
-            .extend(surveys.find_map(|survey| survey.settings_obstacle.clone()));
+        report.findings.problems.extend(surveys.find_map(|survey| survey.settings_obstacle.clone()));
     }
     let mark = match machines_mark.or(inputs.cluster_mark.clone()) {
         Some(mark) => String::from_utf8_lossy(&mark).into_owned(),
@@ -193,14 +187,11 @@ fn begin(
             .and_then(|names| members_with(additions, &mut directory, &names));
         match planned {
             Ok(planned) => members = planned,
-            Err(cause) => report.findings.problem(format!(
-                "Cannot write a cluster directory for this cluster: {cause:#}."
-            )),
+            Err(cause) => report
+                .findings
+                .problem(format!("Cannot write a cluster directory for this cluster: {cause:#}.")),
         }
-        report
-            .findings
-            .problems
-            .extend(additions.problems(&mut fleet, &members));
+        report.findings.problems.extend(additions.problems(&mut fleet, &members));
     }
     let snapshot = snapshot_path(inputs);
     let mut lines = checks::states(&fleet);
@@ -226,11 +217,7 @@ fn begin(
         snapshot,
         preparation,
         members,
-        settings: report
-            .surveys
-            .into_iter()
-            .map(|(index, survey)| (index, survey.settings))
-            .collect(),
+        settings: report.surveys.into_iter().map(|(index, survey)| (index, survey.settings)).collect(),
     });
     let ending = migration.carry_out()?;
     finish(inputs, &migration, ending, image.as_deref(), additions)
@@ -239,11 +226,10 @@ fn begin(
 /// Whether the data is large enough for shadows, and every machine has the space for one.
 fn has_shadows(fleet: &Fleet, report: &mut Report) -> bool {
     let bytes = fleet.database_bytes();
-    let has_space = report.surveys.values().all(|survey| {
-        survey
-            .free_bytes
-            .is_none_or(|free_bytes| free_bytes >= 2 * bytes + SPARE_BYTES)
-    });
+    let has_space = report
+        .surveys
+        .values()
+        .all(|survey| survey.free_bytes.is_none_or(|free_bytes| free_bytes >= 2 * bytes + SPARE_BYTES));
     if bytes > SHADOW_THRESHOLD_BYTES && !has_space {
         let text = "With free space of twice the database's size on every host, the data would be converted \
              while etcd keeps serving.";
@@ -261,10 +247,7 @@ fn members_with(
     additions.plan(directory)?;
     let layout = Layout::read(directory, Layout::locations(directory)?)?;
     let member = |name: &String| layout.members.iter().find(|member| member.name == *name).cloned();
-    Ok(names
-        .iter()
-        .filter_map(|(index, name)| Some((*index, member(name)?)))
-        .collect())
+    Ok(names.iter().filter_map(|(index, name)| Some((*index, member(name)?))).collect())
 }
 
 /// Plans the directory that `kelson cluster pull` would write after the migration. Returns the name of each
@@ -286,21 +269,14 @@ fn plan_directory(
     };
     let mut names = BTreeMap::new();
     let mut installations = Vec::new();
-    let mut listing = Listing {
-        is_current: true,
-        ..Listing::default()
-    };
+    let mut listing = Listing { is_current: true, ..Listing::default() };
     for (index, survey) in &report.surveys {
         let site = &mut fleet.sites[*index];
         let mut settings = survey.settings.clone();
-        if let (true, Some(data_dir)) = (
-            preparation.has_shadow && !has_static_pods,
-            survey.settings.get("ETCD_DATA_DIR"),
-        ) {
-            settings.insert(
-                "ETCD_SHADOW_DIR".to_owned(),
-                format!("{data_dir}/{BESIDE_MEMBER}"),
-            );
+        if let (true, Some(data_dir)) =
+            (preparation.has_shadow && !has_static_pods, survey.settings.get("ETCD_DATA_DIR"))
+        {
+            settings.insert("ETCD_SHADOW_DIR".to_owned(), format!("{data_dir}/{BESIDE_MEMBER}"));
         }
         // The settings of a static pod stay in its manifest.
         let mut unit = Unit::default();
@@ -312,15 +288,8 @@ fn plan_directory(
         // An earlier time under Kelson may have left a log.
         let mut files = site.agent()?.remote.own_files(&[trust_log::FILE.to_owned()])?;
         files.insert(MEMBER_SETTINGS.to_owned(), environment_file(&settings).into());
-        files.insert(
-            CLUSTER_ID_FILE.to_owned(),
-            preparation.cluster_mark.clone().into(),
-        );
-        if let Ok(State {
-            manager: Manager::Unit(unit),
-            ..
-        }) = &site.state
-        {
+        files.insert(CLUSTER_ID_FILE.to_owned(), preparation.cluster_mark.clone().into());
+        if let Ok(State { manager: Manager::Unit(unit), .. }) = &site.state {
             files.insert(ETCD_UNIT_FILE.to_owned(), format!("{unit}\n").into());
             files.insert(ETCD_USER_FILE.to_owned(), survey.user_drop_in.clone().into());
         }
@@ -333,16 +302,10 @@ fn plan_directory(
         let installation = Installation::new(site.address.clone(), cluster_id, files, &unit);
         // The name becomes that of a subdirectory.
         MemberAddress::parse(&format!("{}=localhost", installation.name()))?;
-        if listing
-            .members
-            .iter()
-            .any(|(name, _)| name == installation.name())
-        {
+        if listing.members.iter().any(|(name, _)| name == installation.name()) {
             bail!("two members have the name {}", installation.name());
         }
-        listing
-            .members
-            .extend([(installation.name().to_owned(), installation.peer_url())]);
+        listing.members.extend([(installation.name().to_owned(), installation.peer_url())]);
         names.insert(*index, installation.name().to_owned());
         installations.push(installation);
     }
@@ -372,30 +335,23 @@ fn describe(
 ) -> Vec<String> {
     let world = fleet.world();
     let binary = &inputs.access.binary;
-    let mut steps = vec![format!(
-        "Write the cluster directory, and save a snapshot as {}.",
-        snapshot.display()
-    )];
+    let mut steps =
+        vec![format!("Write the cluster directory, and save a snapshot as {}.", snapshot.display())];
     for changes_user in [false, true] {
-        let surveys = report
-            .surveys
-            .iter()
-            .filter(|(_, survey)| survey.changes_user == changes_user);
+        let surveys = report.surveys.iter().filter(|(_, survey)| survey.changes_user == changes_user);
         let names = world.names(&surveys.map(|(index, _)| *index).collect::<Vec<_>>());
         let program = format!("Kelson {}", binary.version.as_deref().unwrap_or_default());
         let program = program.trim_end();
-        steps.extend(
-            (!names.is_empty()).then(|| match (&preparation.image, changes_user) {
-                (Some(image), _) => format!("Pull {image} on {names}."),
-                (None, false) => {
-                    format!("Install {program} on {names}, with etcd's user, settings and paths.")
-                }
-                (None, true) => format!(
-                    "Install {program} on {names}. The data goes to /var/lib/kelson, because \
+        steps.extend((!names.is_empty()).then(|| match (&preparation.image, changes_user) {
+            (Some(image), _) => format!("Pull {image} on {names}."),
+            (None, false) => {
+                format!("Install {program} on {names}, with etcd's user, settings and paths.")
+            }
+            (None, true) => format!(
+                "Install {program} on {names}. The data goes to /var/lib/kelson, because \
                  purging Debian's etcd package deletes /var/lib/etcd."
-                ),
-            }),
-        );
+            ),
+        }));
     }
     steps.extend(
         preparation
@@ -442,15 +398,9 @@ fn finish(
     if has_migrated {
         let mut lines = vec![directory_advice(inputs)];
         if migration.fleet.has_static_pods() {
-            lines.extend(kubeadm::advice(
-                image.unwrap_or_default(),
-                is_stacked(&migration.fleet),
-            ));
+            lines.extend(kubeadm::advice(image.unwrap_or_default(), is_stacked(&migration.fleet)));
         }
-        lines.push(format!(
-            "To roll back to etcd, run 'kelson cluster leave {}'.",
-            inputs.quoted_root
-        ));
+        lines.push(format!("To roll back to etcd, run 'kelson cluster leave {}'.", inputs.quoted_root));
         lines.iter().try_for_each(|line| tell(line))?;
     }
     result?;
@@ -480,15 +430,10 @@ fn directory_advice(inputs: &MigrationInputs) -> String {
 /// Returns a sentence about the files that the members need and the cluster directory at `root` lacks.
 fn lacking_files(root: &Path) -> Option<String> {
     let directory = Directory::open(root).ok()?;
-    let members = Layout::read(&directory, Layout::locations(&directory).ok()?)
-        .ok()?
-        .members;
-    let paths = members.iter().flat_map(|member| {
-        member
-            .needed_files
-            .iter()
-            .filter(|path| member.file_at(path).is_none())
-    });
+    let members = Layout::read(&directory, Layout::locations(&directory).ok()?).ok()?.members;
+    let paths = members
+        .iter()
+        .flat_map(|member| member.needed_files.iter().filter(|path| member.file_at(path).is_none()));
     let paths = Vec::from_iter(paths.map(String::as_str).collect::<BTreeSet<_>>());
     (!paths.is_empty()).then(|| {
         format!(" Also keep a copy of the hosts' certificates and keys, which the directory lacks and a restore needs: {}.", paths.join(", "))

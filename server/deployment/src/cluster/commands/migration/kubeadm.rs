@@ -35,10 +35,7 @@ pub(super) fn advice(image: &str, is_stacked: bool) -> Vec<String> {
     ];
     let (repository, tag) = parts(image).unwrap_or(("REPOSITORY", "TAG"));
     lines.extend(["  etcd:", "    local:"].map(str::to_owned));
-    lines.extend([
-        format!("      imageRepository: {repository}"),
-        format!("      imageTag: {tag}"),
-    ]);
+    lines.extend([format!("      imageRepository: {repository}"), format!("      imageTag: {tag}")]);
     lines
 }
 
@@ -54,16 +51,10 @@ mod tests {
             !has_placeholder
         };
         for tag in ["3.7.1-kelson.0.11.0", "v3.7.1"] {
-            assert!(
-                is_advised(&format!("registry.example:5000/kelson/etcd:{tag}")),
-                "{tag}"
-            );
+            assert!(is_advised(&format!("registry.example:5000/kelson/etcd:{tag}")), "{tag}");
         }
         for tag in ["latest", "3.7", "3.7.1-kelson@sha256:00"] {
-            assert!(
-                !is_advised(&format!("registry.example/kelson/etcd:{tag}")),
-                "{tag}"
-            );
+            assert!(!is_advised(&format!("registry.example/kelson/etcd:{tag}")), "{tag}");
         }
         assert!(!is_advised("registry.example/kelson:3.7.1"));
     }

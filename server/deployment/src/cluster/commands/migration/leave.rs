@@ -61,9 +61,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         }
     }
     // An interrupted run may have started etcd, but has not verified it.
-    let is_unverified = inputs
-        .unfinished_migration()
-        .is_some_and(|record| record.goal == Server::Etcd);
+    let is_unverified = inputs.unfinished_migration().is_some_and(|record| record.goal == Server::Etcd);
     if !is_unverified
         && world.is_etcd_in_charge()
         && world.other_than(&world.serving(Server::Etcd)).is_empty()
@@ -79,17 +77,12 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         Manager::StaticPod(image) => image.clone(),
         Manager::Unit(_) => None,
     });
-    let image = arguments
-        .typed("image", parse_image)?
-        .or(recorded_image)
-        .filter(|_| fleet.has_static_pods());
+    let image = arguments.typed("image", parse_image)?.or(recorded_image).filter(|_| fleet.has_static_pods());
     let mut findings = checks::of_leave(&mut fleet, image.clone()).findings;
     if fleet.has_static_pods() && image.is_none() {
         findings.problem("No host has a record of etcd's image. Pass it with --image.");
     }
-    let is_interrupted = !world
-        .matching(|state| state.in_charge != Some(Server::Kelson))
-        .is_empty()
+    let is_interrupted = !world.matching(|state| state.in_charge != Some(Server::Kelson)).is_empty()
         || inputs.unfinished_migration().is_some();
     if is_interrupted && world.serving(Server::Kelson).is_empty() {
         // A refusal would keep the cluster down, and each step checks what it needs.

@@ -74,21 +74,12 @@ impl MigrationInputs {
     fn read(arguments: &Arguments, goal: Server) -> Result<Self, CommandError> {
         let root = directory_operand(arguments);
         let directory = open(root)?;
-        let known = directory
-            .has(cluster_env::FILE)
-            .then(|| ClusterEnv::read(&directory))
-            .transpose()?;
-        let named_addresses = arguments.operands[1..]
-            .iter()
-            .map(|operand| checked_address(operand));
-        let mut addresses = named_addresses
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(syntax_error)?;
+        let known = directory.has(cluster_env::FILE).then(|| ClusterEnv::read(&directory)).transpose()?;
+        let named_addresses = arguments.operands[1..].iter().map(|operand| checked_address(operand));
+        let mut addresses = named_addresses.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
         if addresses.is_empty() {
             let members = known.iter().flat_map(|known| &known.members);
-            addresses = members
-                .map(|(_, address)| checked_address(address))
-                .collect::<Result<_, _>>()?;
+            addresses = members.map(|(_, address)| checked_address(address)).collect::<Result<_, _>>()?;
         }
         addresses.sort();
         addresses.dedup();
@@ -97,9 +88,7 @@ impl MigrationInputs {
                 "it requires the address of each member's host, unless the cluster directory lists them",
             ));
         }
-        let ssh_user = arguments
-            .supplied("ssh-user")
-            .or(known.as_ref().map(|known| &*known.ssh_user));
+        let ssh_user = arguments.supplied("ssh-user").or(known.as_ref().map(|known| &*known.ssh_user));
         let is_default_user = ssh_user.is_none();
         let ssh_user = ssh_user.unwrap_or("root");
         check_login(ssh_user).map_err(syntax_error)?;
@@ -157,28 +146,17 @@ impl MigrationInputs {
     fn check_directory(&self, fleet: &mut Fleet) -> anyhow::Result<Option<Vec<u8>>> {
         let machines = fleet.world().matching(|_| true);
         let marks = fleet.on(&machines, |site| {
-            Ok(site
-                .agent()?
-                .remote
-                .own_files(&[CLUSTER_ID_FILE.to_owned()])?
-                .remove(CLUSTER_ID_FILE))
+            Ok(site.agent()?.remote.own_files(&[CLUSTER_ID_FILE.to_owned()])?.remove(CLUSTER_ID_FILE))
         });
         let marks: Vec<_> = marks.into_iter().flatten().flatten().collect();
         let directory = &self.quoted_root;
-        if self
-            .cluster_mark
-            .as_ref()
-            .is_some_and(|own| !marks.is_empty() && !marks.contains(own))
-        {
+        if self.cluster_mark.as_ref().is_some_and(|own| !marks.is_empty() && !marks.contains(own)) {
             bail!(
                 "{directory} is the directory of another cluster, not of the cluster on these hosts. Nothing \
                  was changed"
             );
         }
-        if self
-            .record
-            .as_ref()
-            .is_some_and(|record| record.migration.is_none())
+        if self.record.as_ref().is_some_and(|record| record.migration.is_none())
             && fleet.world().serving(Server::Kelson).is_empty()
         {
             bail!(
@@ -191,23 +169,12 @@ impl MigrationInputs {
     /// Prints the plan and the findings, and asks. Returns whether the run goes on.
     fn agree(&self, lines: &[String], findings: &Findings) -> Result<bool, CommandError> {
         let labelled = |label: &str, texts: &[String]| {
-            texts
-                .iter()
-                .map(|text| format!("{label}: {text}"))
-                .collect::<Vec<_>>()
+            texts.iter().map(|text| format!("{label}: {text}")).collect::<Vec<_>>()
         };
-        let Findings {
-            problems,
-            warnings,
-            notes,
-        } = findings;
-        let lines = [
-            lines,
-            &labelled("note", notes),
-            &labelled("warning", warnings),
-            &labelled("problem", problems),
-        ]
-        .concat();
+        let Findings { problems, warnings, notes } = findings;
+        let lines =
+            [lines, &labelled("note", notes), &labelled("warning", warnings), &labelled("problem", problems)]
+                .concat();
         lines.iter().try_for_each(|line| tell(line))?;
         if !problems.is_empty() {
             return Err(anyhow!("the checks failed. Nothing was changed").into());
@@ -263,10 +230,7 @@ impl MigrationInputs {
                         }
                         (Server::Etcd, _) => "See docs/migration/member-left-behind.md".to_owned(),
                     };
-                    complaints.push(format!(
-                        "{}. {remedy}",
-                        migration.memory.describe(&world, &[machine])
-                    ));
+                    complaints.push(format!("{}. {remedy}", migration.memory.describe(&world, &[machine])));
                 }
             }
             Ending::Failed(cause) => {
@@ -285,9 +249,8 @@ impl MigrationInputs {
                         world.names(&world.serving(server))
                     ),
                     None => {
-                        let has_machine_on_etcd = !world
-                            .matching(|state| state.in_charge == Some(Server::Etcd))
-                            .is_empty();
+                        let has_machine_on_etcd =
+                            !world.matching(|state| state.in_charge == Some(Server::Etcd)).is_empty();
                         let alternative = if has_machine_on_etcd {
                             String::new()
                         } else {
@@ -302,41 +265,21 @@ impl MigrationInputs {
                 });
             }
         }
-        complaints
-            .iter()
-            .for_each(|complaint| say(&format!("kelson cluster: {}\n", printable(complaint))));
-        if complaints.is_empty() {
-            Ok(())
-        } else {
-            Err(CommandError::Reported)
-        }
+        complaints.iter().for_each(|complaint| say(&format!("kelson cluster: {}\n", printable(complaint))));
+        if complaints.is_empty() { Ok(()) } else { Err(CommandError::Reported) }
     }
 }
 
 /// Returns the command as a shell reads it, without a password.
 fn command_line(arguments: &Arguments, goal: Server) -> String {
     let is_adoption = goal == Server::Kelson;
-    let mut words = vec![format!(
-        "kelson cluster {}",
-        if is_adoption { "adopt" } else { "leave" }
-    )];
+    let mut words = vec![format!("kelson cluster {}", if is_adoption { "adopt" } else { "leave" })];
     words.extend(arguments.operands.iter().map(|operand| shell_word(operand)));
     let own_flags: &[&str] = if is_adoption { &["archive-url"] } else { &[] };
-    for name in ["image", "ssh-user", "unit", "binary", "cacert", "cert", "key"]
-        .iter()
-        .chain(own_flags)
-    {
-        words.extend(
-            arguments
-                .given(name)
-                .map(|value| format!("--{name} {}", shell_word(value))),
-        );
+    for name in ["image", "ssh-user", "unit", "binary", "cacert", "cert", "key"].iter().chain(own_flags) {
+        words.extend(arguments.given(name).map(|value| format!("--{name} {}", shell_word(value))));
     }
-    for assignment in is_adoption
-        .then(|| arguments.all_given("set"))
-        .into_iter()
-        .flatten()
-    {
+    for assignment in is_adoption.then(|| arguments.all_given("set")).into_iter().flatten() {
         let (name, value) = assignment.split_once('=').unwrap_or_default();
         let value = if may_show(name, value) { value } else { "VALUE" };
         words.push(format!("--set {}", shell_word(&format!("{name}={value}"))));
@@ -361,17 +304,13 @@ fn read_login(
         let own = known.and_then(|known| std::fs::read(directory.path(own_path(known))).ok());
         match arguments.path(flag) {
             Some(path) if own.is_none() || arguments.is_given(flag) || goal == Server::Kelson => {
-                std::fs::read(&path)
-                    .map(Some)
-                    .with_context(|| format!("cannot read {}", path.display()))
+                std::fs::read(&path).map(Some).with_context(|| format!("cannot read {}", path.display()))
             }
             _ => Ok(own),
         }
     };
     let key_pair = read("cert", |known| &known.certificate_file)?.zip(read("key", |known| &known.key_file)?);
-    let user = arguments
-        .supplied("user")
-        .or(known.and_then(|known| known.user.as_deref()));
+    let user = arguments.supplied("user").or(known.and_then(|known| known.user.as_deref()));
     Ok(Login {
         bundle: read("cacert", |known| &known.ca_file)?,
         key_pair,

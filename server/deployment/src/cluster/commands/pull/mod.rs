@@ -61,9 +61,7 @@ pub(super) const COMMAND: Command = Command {
 fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     let consent = shared::consent(arguments)?;
     let root = directory_operand(arguments);
-    let addresses = arguments.operands[1..]
-        .iter()
-        .map(|operand| checked_address(operand));
+    let addresses = arguments.operands[1..].iter().map(|operand| checked_address(operand));
     let addresses = addresses.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
     let ssh_user = arguments.typed("ssh-user", |user| check_login(user).map(|()| user.to_owned()))?;
     let mut survey = {
@@ -101,13 +99,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     };
     lines.extend(survey.notes());
     lines.extend(describe(&update, &survey));
-    lines.extend(
-        update
-            .notes
-            .iter()
-            .cloned()
-            .chain(notices::of_directory(&directory, &quoted_path, false)),
-    );
+    lines.extend(update.notes.iter().cloned().chain(notices::of_directory(&directory, &quoted_path, false)));
     lines.iter().try_for_each(|line| tell(line))?;
     let has_work = directory.has_changes() || !survey.unmarked_addresses().is_empty();
     match consent {
@@ -136,20 +128,16 @@ fn read_login(arguments: &Arguments, root: &Path, ssh_user: Option<String>) -> R
     let read = |flag: &str| match arguments.path(flag).map(|path| (std::fs::read(&path), path)) {
         // The shell may still have the variables of the directory that is lost.
         Some((Err(_), _)) if !arguments.is_given(flag) => Ok(None),
-        Some((contents, path)) => contents
-            .map(Some)
-            .with_context(|| format!("cannot read {}", path.display())),
+        Some((contents, path)) => {
+            contents.map(Some).with_context(|| format!("cannot read {}", path.display()))
+        }
         None => Ok(None),
     };
     let directory = open(root)?;
     let has_certificate =
         directory.has(cluster_env::FILE) && directory.has(&ClusterEnv::read(&directory)?.certificate_file);
     // As in the other commands, a variable does not take the place of the directory's certificate.
-    let user = if has_certificate {
-        arguments.given("user")
-    } else {
-        arguments.supplied("user")
-    };
+    let user = if has_certificate { arguments.given("user") } else { arguments.supplied("user") };
     let name = |user: &str| match arguments.supplied("password") {
         Some(_) => user.to_owned(),
         None => user.split(':').next().unwrap_or_default().to_owned(),
@@ -172,9 +160,7 @@ fn observe(arguments: &Arguments, directory: &Directory, survey: &Survey) -> any
         if let Some(id) = site.wanted.files.get(CLUSTER_ID_FILE)
             && unmarked_addresses.contains(&site.wanted.address.as_str())
         {
-            site.facts
-                .digests
-                .insert(CLUSTER_ID_FILE.to_owned(), sha256_hex(id));
+            site.facts.digests.insert(CLUSTER_ID_FILE.to_owned(), sha256_hex(id));
         }
     }
     Ok(cluster.world())
@@ -183,15 +169,8 @@ fn observe(arguments: &Arguments, directory: &Directory, survey: &Survey) -> any
 /// Returns the newest member list in `world`.
 fn listing_in(world: &World) -> Option<Listing> {
     let serving_view = world.serving_views().max_by_key(|view| view.applied_index);
-    let any_view = world
-        .hosts()
-        .filter_map(|host| host.view.as_ref())
-        .max_by_key(|view| view.applied_index);
-    let entries = serving_view
-        .or(any_view)?
-        .members
-        .iter()
-        .filter(|entry| !entry.name.is_empty());
+    let any_view = world.hosts().filter_map(|host| host.view.as_ref()).max_by_key(|view| view.applied_index);
+    let entries = serving_view.or(any_view)?.members.iter().filter(|entry| !entry.name.is_empty());
     Some(Listing {
         members: entries
             .clone()

@@ -49,14 +49,8 @@ impl Survey {
         ssh_user: Option<&str>,
         binary: Binary,
     ) -> anyhow::Result<Self> {
-        let known = if directory.has(cluster_env::FILE) {
-            Some(ClusterEnv::read(directory)?)
-        } else {
-            None
-        };
-        let ssh_user = ssh_user
-            .or(known.as_ref().map(|known| known.ssh_user.as_str()))
-            .unwrap_or("root");
+        let known = if directory.has(cluster_env::FILE) { Some(ClusterEnv::read(directory)?) } else { None };
+        let ssh_user = ssh_user.or(known.as_ref().map(|known| known.ssh_user.as_str())).unwrap_or("root");
         check_login(ssh_user)?;
         let mut survey = Self {
             ssh_user: ssh_user.to_owned(),
@@ -82,10 +76,8 @@ impl Survey {
         };
         survey.own.push(found.remove(first_own));
         survey.sort_in(found);
-        if let Some((address, cause)) = survey
-            .failures
-            .iter()
-            .find(|(address, cause)| addresses.contains(address) && *cause == FOREIGN)
+        if let Some((address, cause)) =
+            survey.failures.iter().find(|(address, cause)| addresses.contains(address) && *cause == FOREIGN)
         {
             bail!("{address} {cause}. Check the addresses. Nothing was changed");
         }
@@ -103,15 +95,8 @@ impl Survey {
     /// tried.
     pub(super) fn follow(&mut self, listing: &Listing) {
         while self.own.len() + self.failures.len() < MACHINES_MAX {
-            let listed_peers = listing
-                .members
-                .iter()
-                .map(|(name, url)| (name.as_str(), url.as_str()));
-            let peers = self
-                .own
-                .iter()
-                .flat_map(|found| found.installation.peers())
-                .chain(listed_peers);
+            let listed_peers = listing.members.iter().map(|(name, url)| (name.as_str(), url.as_str()));
+            let peers = self.own.iter().flat_map(|found| found.installation.peers()).chain(listed_peers);
             let unread_peers =
                 peers.filter(|(name, url)| !self.own.iter().any(|found| found.installation.is_of(name, url)));
             let addresses: BTreeSet<_> = unread_peers
@@ -131,9 +116,7 @@ impl Survey {
         let mut installations: Vec<_> = self.own.iter().map(|found| found.installation.clone()).collect();
         installations.sort_by_key(|installation| installation.cluster_id.is_none());
         if let Some(id) = &self.id {
-            installations
-                .iter_mut()
-                .for_each(|installation| installation.set_id(id));
+            installations.iter_mut().for_each(|installation| installation.set_id(id));
         }
         installations
     }
@@ -141,20 +124,12 @@ impl Survey {
     /// Returns the credentials of the first of kubeadm's nodes that has some.
     pub(super) fn kubeadm_login(&mut self) -> Option<Login> {
         let mut nodes = self.own.iter_mut().filter(|found| found.is_static_pod);
-        nodes.find_map(|found| {
-            found
-                .remote
-                .kubeadm_login()
-                .ok()
-                .filter(|login| login.key_pair.is_some())
-        })
+        nodes.find_map(|found| found.remote.kubeadm_login().ok().filter(|login| login.key_pair.is_some()))
     }
 
     /// Returns a sentence for each address that gives nothing.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
-        self.failures
-            .iter()
-            .map(|(address, cause)| format!("{address} {cause}."))
+        self.failures.iter().map(|(address, cause)| format!("{address} {cause}."))
     }
 
     /// Returns the addresses of the machines that are to get the cluster's id.
@@ -163,9 +138,7 @@ impl Survey {
             .own
             .iter()
             .filter(|found| self.id.is_some() && found.installation.file(CLUSTER_ID_FILE).is_none());
-        unmarked
-            .map(|found| found.installation.address.as_str())
-            .collect()
+        unmarked.map(|found| found.installation.address.as_str()).collect()
     }
 
     /// Gives the machines the cluster's id, if it needs one.
@@ -173,10 +146,7 @@ impl Survey {
         let Some(id) = &self.id else {
             return Ok(());
         };
-        for Found {
-            installation, remote, ..
-        } in &mut self.own
-        {
+        for Found { installation, remote, .. } in &mut self.own {
             let result = remote.leave_id(String::from_utf8_lossy(id).trim_end());
             result.map_err(|cause| anyhow!("{}: {cause:#}. Run the command again", installation.address))?;
         }
@@ -193,13 +163,9 @@ impl Survey {
             .chain(self.failures.keys())
             .cloned()
             .collect();
-        let addresses: Vec<_> = addresses
-            .into_iter()
-            .filter(|address| tried.insert(address.clone()))
-            .collect();
-        let results = open_all(&addresses, |address| {
-            read_machine(&self.ssh_user, address, &self.binary)
-        });
+        let addresses: Vec<_> =
+            addresses.into_iter().filter(|address| tried.insert(address.clone())).collect();
+        let results = open_all(&addresses, |address| read_machine(&self.ssh_user, address, &self.binary));
         let mut found = Vec::new();
         for (address, result) in addresses.into_iter().zip(results) {
             match result {
@@ -215,16 +181,9 @@ impl Survey {
     /// Adds those of `found` to the cluster's machines that belong to it.
     fn sort_in(&mut self, found: Vec<Found>) {
         for machine in found {
-            match self
-                .own
-                .iter()
-                .any(|own| is_same_cluster(&own.installation, &machine.installation))
-            {
+            match self.own.iter().any(|own| is_same_cluster(&own.installation, &machine.installation)) {
                 true => self.own.push(machine),
-                false => drop(
-                    self.failures
-                        .insert(machine.installation.address, FOREIGN.to_owned()),
-                ),
+                false => drop(self.failures.insert(machine.installation.address, FOREIGN.to_owned())),
             }
         }
     }
@@ -271,10 +230,7 @@ fn position_of_own(found: &[Found], directory: &Directory) -> anyhow::Result<Opt
 
 /// Whether `other` belongs to the cluster of the machine `own`.
 fn is_same_cluster(own: &Installation, other: &Installation) -> bool {
-    match (
-        own.mark().zip(other.mark()),
-        own.cluster_id.as_ref().zip(other.cluster_id.as_ref()),
-    ) {
+    match (own.mark().zip(other.mark()), own.cluster_id.as_ref().zip(other.cluster_id.as_ref())) {
         (Some((own_mark, other_mark)), _) if own_mark == other_mark => true,
         (_, Some((own_id, other_id))) => own_id == other_id,
         (Some(_), None) => false,
@@ -324,9 +280,7 @@ fn read_machine(ssh_user: &str, address: &str, binary: &Binary) -> anyhow::Resul
         ]
         .map(str::to_owned),
     );
-    let mut files = remote
-        .own_files(&paths.into_iter().collect::<Vec<_>>())
-        .map_err(unreachable)?;
+    let mut files = remote.own_files(&paths.into_iter().collect::<Vec<_>>()).map_err(unreachable)?;
     if is_static_pod {
         files.insert(MEMBER_SETTINGS.to_owned(), facts.settings_file.clone());
     } else if !files.contains_key(settings::ETCD_UNIT_FILE)
@@ -342,9 +296,5 @@ fn read_machine(ssh_user: &str, address: &str, binary: &Binary) -> anyhow::Resul
     // The name becomes that of a subdirectory.
     MemberAddress::parse(&format!("{}=localhost", installation.name()))
         .map_err(|cause| anyhow!("has a member with an {cause:#}"))?;
-    Ok(Found {
-        installation,
-        remote,
-        is_static_pod,
-    })
+    Ok(Found { installation, remote, is_static_pod })
 }

@@ -88,44 +88,28 @@ impl Access {
     pub(super) fn of_backup(auth: &Auth) -> Self {
         let rights = |name: &str| {
             let roles = auth.user(name).map_or(&[][..], |user| &user.roles);
-            let permissions = roles
-                .iter()
-                .filter_map(|role| auth.role(role))
-                .flat_map(|role| role.permissions());
+            let permissions =
+                roles.iter().filter_map(|role| auth.role(role)).flat_map(|role| role.permissions());
             let grants = permissions.map(|permission| Grant {
                 kind: permission.access as i32,
                 key: permission.key.clone(),
                 range_end: permission.range_end.clone(),
             });
-            Rights {
-                is_root: roles.iter().any(|role| role == ROOT),
-                grants: grants.collect(),
-            }
+            Rights { is_root: roles.iter().any(|role| role == ROOT), grants: grants.collect() }
         };
         Self {
             is_enabled: auth.is_enabled(),
-            users: auth
-                .user_names()
-                .map(|name| (name.to_owned(), rights(name)))
-                .collect(),
+            users: auth.user_names().map(|name| (name.to_owned(), rights(name))).collect(),
         }
     }
 
     async fn of_member(client: &Client) -> Result<Self, Status> {
         let mut auth = client.auth();
         let mut roles = BTreeMap::new();
-        for role in client
-            .call(auth.role_list(client.request(pb::AuthRoleListRequest {})))
-            .await?
-            .roles
-        {
+        for role in client.call(auth.role_list(client.request(pb::AuthRoleListRequest {}))).await?.roles {
             let request = client.request(pb::AuthRoleGetRequest { role: role.clone() });
-            let grants = client
-                .call(auth.role_get(request))
-                .await?
-                .perm
-                .into_iter()
-                .map(|permission| Grant {
+            let grants =
+                client.call(auth.role_get(request)).await?.perm.into_iter().map(|permission| Grant {
                     kind: permission.perm_type,
                     key: permission.key.to_vec(),
                     range_end: permission.range_end.to_vec(),
@@ -133,28 +117,16 @@ impl Access {
             roles.insert(role, grants.collect::<Vec<_>>());
         }
         let mut users = BTreeMap::new();
-        for name in client
-            .call(auth.user_list(client.request(pb::AuthUserListRequest {})))
-            .await?
-            .users
-        {
+        for name in client.call(auth.user_list(client.request(pb::AuthUserListRequest {}))).await?.users {
             let request = client.request(pb::AuthUserGetRequest { name: name.clone() });
             let own_roles = client.call(auth.user_get(request)).await?.roles;
             let rights = Rights {
                 is_root: own_roles.iter().any(|role| role == ROOT),
-                grants: own_roles
-                    .iter()
-                    .filter_map(|role| roles.get(role))
-                    .flatten()
-                    .cloned()
-                    .collect(),
+                grants: own_roles.iter().filter_map(|role| roles.get(role)).flatten().cloned().collect(),
             };
             users.insert(name, rights);
         }
-        Ok(Self {
-            is_enabled: true,
-            users,
-        })
+        Ok(Self { is_enabled: true, users })
     }
 
     /// Describes what these users may do, and those of `present` may not.
@@ -167,10 +139,8 @@ impl Access {
                 Some(now) if now.is_root => {}
                 Some(_) if rights.is_root => gains.push(format!("{shown} gets the role root")),
                 Some(now) => {
-                    for (grant, (kind, verb)) in rights
-                        .grants
-                        .iter()
-                        .flat_map(|grant| KINDS.map(|kind| (grant, kind)))
+                    for (grant, (kind, verb)) in
+                        rights.grants.iter().flat_map(|grant| KINDS.map(|kind| (grant, kind)))
                     {
                         if grant.allows(kind) && !grant.is_within(&now.grants, kind) {
                             gains.push(format!("{shown} may {verb} {}", grant.keys()));
@@ -197,9 +167,7 @@ pub(super) enum Comparison {
 pub(super) fn compare(backup: &Access, cluster: &Cluster) -> Comparison {
     // A member without a quorum may have missed the change that turned auth on.
     let reports = cluster.sites.iter().filter_map(|site| site.report());
-    let is_enabled = reports
-        .max_by_key(|report| applied_index(report))
-        .map(|report| report.auth_enabled);
+    let is_enabled = reports.max_by_key(|report| applied_index(report)).map(|report| report.auth_enabled);
     let has_quorum = cluster.sites.iter().any(|site| site.is_serving());
     match (is_enabled, backup.is_enabled) {
         (Some(true), false) => {
@@ -215,15 +183,11 @@ pub(super) fn compare(backup: &Access, cluster: &Cluster) -> Comparison {
         }
         (_, true) => {}
     }
-    match cluster
-        .ask_serving_member(Access::of_member)
-        .map(|present| backup.gains_over(&present))
-    {
+    match cluster.ask_serving_member(Access::of_member).map(|present| backup.gains_over(&present)) {
         Some(gains) if gains.is_empty() => Comparison::Unknown(OLD_PASSWORDS_WARNING.to_owned()),
-        Some(gains) => Comparison::Weaker(format!(
-            "{}; all users get the passwords of that time",
-            listed(&gains, "; ")
-        )),
+        Some(gains) => {
+            Comparison::Weaker(format!("{}; all users get the passwords of that time", listed(&gains, "; ")))
+        }
         None => Comparison::Unknown(format!(
             "No member can list its users. The snapshot brings back these, with their roles and passwords of that time: {}.",
             listed(&backup.users.keys().map(bounded).collect::<Vec<_>>(), ", ")
@@ -232,22 +196,13 @@ pub(super) fn compare(backup: &Access, cluster: &Cluster) -> Comparison {
 }
 
 fn applied_index(report: &Report) -> Option<u64> {
-    report
-        .members
-        .iter()
-        .find(|member| member.id == report.member_id)?
-        .applied_index
+    report.members.iter().find(|member| member.id == report.member_id)?.applied_index
 }
 
 fn listed(items: &[String], separator: &str) -> String {
     let (shown, rest) = items.split_at(items.len().min(LISTED_MAX));
     let rest = (!rest.is_empty()).then(|| format!("{} more", rest.len()));
-    shown
-        .iter()
-        .cloned()
-        .chain(rest)
-        .collect::<Vec<_>>()
-        .join(separator)
+    shown.iter().cloned().chain(rest).collect::<Vec<_>>().join(separator)
 }
 
 #[cfg(test)]
@@ -258,20 +213,13 @@ mod tests {
     fn app(grants: &[&str]) -> Access {
         let grant = |text: &&str| {
             let words: Vec<_> = text.split(' ').collect();
-            Grant {
-                kind: words[0].parse().unwrap(),
-                key: words[1].into(),
-                range_end: words[2].into(),
-            }
+            Grant { kind: words[0].parse().unwrap(), key: words[1].into(), range_end: words[2].into() }
         };
         let rights = Rights {
             is_root: grants == [ROOT],
             grants: grants.iter().filter(|text| **text != ROOT).map(grant).collect(),
         };
-        Access {
-            is_enabled: true,
-            users: [("app".to_owned(), rights)].into(),
-        }
+        Access { is_enabled: true, users: [("app".to_owned(), rights)].into() }
     }
 
     #[test]
@@ -290,10 +238,7 @@ mod tests {
         ] {
             assert_eq!(app(backup).gains_over(&app(present)).join("; "), expected);
         }
-        assert_eq!(
-            app(&[]).gains_over(&Access::default()),
-            ["the deleted user app returns"]
-        );
+        assert_eq!(app(&[]).gains_over(&Access::default()), ["the deleted user app returns"]);
         assert!(Access::default().gains_over(&app(&[ROOT])).is_empty());
     }
 }

@@ -36,11 +36,6 @@ pub(super) fn variables(
     let variables = member.flattened.iter();
     variables
         .filter(|(name, _)| name.starts_with(provider.variable_prefix()) && !is_overridden(name))
-        .map(|(name, value)| {
-            (
-                name.clone(),
-                workstation_path(value).unwrap_or_else(|| value.into()),
-            )
-        })
+        .map(|(name, value)| (name.clone(), workstation_path(value).unwrap_or_else(|| value.into())))
         .collect()
 }

@@ -118,18 +118,13 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             (new_record(restore, superseded_record.as_ref()), Some(snapshot))
         }
     };
-    let restore = record
-        .restore
-        .as_ref()
-        .expect("`can_resume` and `new_record` guarantee a restore");
+    let restore = record.restore.as_ref().expect("`can_resume` and `new_record` guarantee a restore");
     let warning = match &new_snapshot {
         Some(snapshot) => new_restore_warning(&cluster, snapshot, restore.revision),
         None => resumed_restore_warning(&record).to_owned(),
     };
     let goal = Goal {
-        recovery: Some(Recovery::Restore {
-            cluster_id: restore.cluster_id(),
-        }),
+        recovery: Some(Recovery::Restore { cluster_id: restore.cluster_id() }),
         excluded_members: excluded_members.clone(),
         ..Goal::default()
     };
@@ -161,10 +156,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
 
 /// Whether `record` is that of a restore from `source`.
 fn is_repeated(record: &Record, source: &Source) -> bool {
-    record
-        .restore
-        .as_ref()
-        .is_some_and(|restore| restore.source == source.name())
+    record.restore.as_ref().is_some_and(|restore| restore.source == source.name())
 }
 
 /// Whether this command can resume the interrupted restore that `record` describes.
@@ -224,11 +216,7 @@ fn check_auth(cluster: &Cluster, snapshot: &Snapshot, is_allowed: bool) -> anyho
 }
 
 fn resumed_restore_warning(record: &Record) -> &'static str {
-    if record.has_switched {
-        ALREADY_RESTORED_WARNING
-    } else {
-        RESUME_WARNING
-    }
+    if record.has_switched { ALREADY_RESTORED_WARNING } else { RESUME_WARNING }
 }
 
 /// Returns the revision at which the restored cluster starts. Fails unless it exceeds those of the
@@ -241,10 +229,7 @@ fn starting_revision(
     let revision = requested_revision.unwrap_or_else(|| default_revision(cluster, snapshot.revision));
     // Clients would miss changes if the cluster used a revision a second time.
     if revision <= snapshot.revision {
-        bail!(
-            "--new-revision must be above {}, the revision of the snapshot",
-            snapshot.revision
-        );
+        bail!("--new-revision must be above {}, the revision of the snapshot", snapshot.revision);
     }
     // Each machine would refuse it, but only after all members have stopped.
     if let Some(current_revision) =

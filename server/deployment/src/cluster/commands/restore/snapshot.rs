@@ -65,10 +65,7 @@ impl Source {
     pub(super) fn name(&self) -> String {
         match self {
             Self::File(path) => {
-                let stamp = path
-                    .metadata()
-                    .ok()
-                    .map(|metadata| (metadata.len(), metadata.modified().ok()));
+                let stamp = path.metadata().ok().map(|metadata| (metadata.len(), metadata.modified().ok()));
                 format!("{} {stamp:?}", path.display())
             }
             Self::Archive(flags) => flags.join(" "),
@@ -138,10 +135,7 @@ fn scratch_file(root: &Path) -> io::Result<NamedTempFile> {
     gitignore::hide_snapshots(root)?;
     // Usually the file does not exist. Any other failure shows in the next call.
     let _ = std::fs::remove_file(root.join(SNAPSHOT_PART));
-    tempfile::Builder::new()
-        .prefix(SNAPSHOT_PART)
-        .rand_bytes(0)
-        .tempfile_in(root)
+    tempfile::Builder::new().prefix(SNAPSHOT_PART).rand_bytes(0).tempfile_in(root)
 }
 
 /// Returns a decrypted copy in `root` of the file at `path`, or `None` if that is not encrypted.
@@ -151,12 +145,7 @@ fn decrypt(path: &Path, identity: Option<&Path>, root: &Path) -> io::Result<Opti
         return Ok(None);
     }
     let mut copy = scratch_file(root)?;
-    io::copy(
-        &mut Identities::load(identity)
-            .map_err(io::Error::other)?
-            .decrypt(input)?,
-        &mut copy,
-    )?;
+    io::copy(&mut Identities::load(identity).map_err(io::Error::other)?.decrypt(input)?, &mut copy)?;
     copy.as_file().sync_all()?;
     Ok(Some(copy.into_temp_path()))
 }
@@ -169,18 +158,13 @@ fn export(
     member: &DesiredMember,
 ) -> Result<TempPath, CommandError> {
     let url = member.flattened.get("ETCD_ARCHIVE_URL").with_context(|| {
-        format!(
-            "{} has no ETCD_ARCHIVE_URL, so name a snapshot instead of --at",
-            member.name
-        )
+        format!("{} has no ETCD_ARCHIVE_URL, so name a snapshot instead of --at", member.name)
     })?;
     let copy = scratch_file(root)?.into_temp_path();
     // The export refuses a file that exists.
     std::fs::remove_file(&copy)?;
     let mut export = kelson(["archive", "export"])?;
-    export
-        .args(flags)
-        .args(identity.iter().flat_map(|path| [Path::new("--identity"), path]));
+    export.args(flags).args(identity.iter().flat_map(|path| [Path::new("--identity"), path]));
     export.arg("--").arg(url).arg(&copy);
     let own_names: Vec<_> = environment().into_iter().map(|(name, _)| name).collect();
     export.envs(bucket::variables(url, member, root, &own_names));

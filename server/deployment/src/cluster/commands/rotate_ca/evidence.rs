@@ -80,10 +80,8 @@ pub(super) fn await_files(cluster: &Cluster) -> anyhow::Result<Vec<Report>> {
             match report {
                 Ok(report) => match unloaded_file(&site.member, &report)? {
                     Some(file) => {
-                        obstacle = Some(format!(
-                            "{} does not use the cluster directory's {file}",
-                            report.name
-                        ))
+                        obstacle =
+                            Some(format!("{} does not use the cluster directory's {file}", report.name))
                     }
                     None => ready_reports.push(*report),
                 },
@@ -112,11 +110,8 @@ fn unloaded_file(member: &DesiredMember, report: &Report) -> anyhow::Result<Opti
         let (_, first_file) = FILES[0];
         return Ok(Some(first_file));
     }
-    let flags: BTreeSet<_> = report
-        .certificates
-        .iter()
-        .map(|certificate| certificate.flag.as_str())
-        .collect();
+    let flags: BTreeSet<_> =
+        report.certificates.iter().map(|certificate| certificate.flag.as_str()).collect();
     if flags != BTreeSet::from(FILES.map(|(flag, _)| flag)) {
         bail!(
             "{name} does not have the four certificate files of 'kelson init', so its CAs need the steps in \
@@ -124,10 +119,7 @@ fn unloaded_file(member: &DesiredMember, report: &Report) -> anyhow::Result<Opti
         );
     }
     let flag = unloaded_flag(member, report);
-    Ok(FILES
-        .into_iter()
-        .find(|(known, _)| Some(*known) == flag)
-        .map(|(_, file)| file))
+    Ok(FILES.into_iter().find(|(known, _)| Some(*known) == flag).map(|(_, file)| file))
 }
 
 /// Returns a sentence for each client whose certificate has an issuer for which `is_former` holds, and for
@@ -138,10 +130,7 @@ pub(super) fn former_clients(
 ) -> Vec<String> {
     let mut lines = Vec::new();
     for usage in in_use(&reports.iter().collect::<Vec<_>>()) {
-        if is_former(
-            &usage.certificate.issuer,
-            usage.certificate.issuer_key_id.as_deref(),
-        ) {
+        if is_former(&usage.certificate.issuer, usage.certificate.issuer_key_id.as_deref()) {
             lines.push(format!(
                 "The {} uses the old CA, and would be locked out ({}).",
                 usage.client(),
@@ -169,18 +158,12 @@ pub(super) fn unlisted_clients(
 ) -> Vec<String> {
     // The age is rounded up, because a certificate's dates are whole seconds.
     let has_forgotten = |report: &&Report| {
-        report.uptime_seconds
-            < rotation_age
-                .as_secs()
-                .saturating_sub(2)
-                .min(CLIENT_MEMORY_SECONDS)
+        report.uptime_seconds < rotation_age.as_secs().saturating_sub(2).min(CLIENT_MEMORY_SECONDS)
     };
     let Some(restarted) = reports.iter().find(has_forgotten) else {
         return Vec::new();
     };
-    let entries = reports
-        .iter()
-        .flat_map(|report| &report.client_certificates.entries);
+    let entries = reports.iter().flat_map(|report| &report.client_certificates.entries);
     let listed: BTreeSet<_> = entries.map(|entry| &entry.common_name).collect();
     let sentence = |client| {
         format!(
@@ -188,9 +171,5 @@ pub(super) fn unlisted_clients(
             restarted.name
         )
     };
-    clients
-        .iter()
-        .filter(|client| !listed.contains(client))
-        .map(sentence)
-        .collect()
+    clients.iter().filter(|client| !listed.contains(client)).map(sentence).collect()
 }

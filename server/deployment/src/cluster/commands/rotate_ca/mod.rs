@@ -46,9 +46,8 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     )?;
     let (mut directory, unfinished_rotation) = open(arguments, consent)?;
     let locations = Layout::locations(&directory)?;
-    let mut cluster = shared::connect(arguments, &mut directory, locations, |_| {
-        (Intent::Keep, Scope::Certificates)
-    })?;
+    let mut cluster =
+        shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::Certificates))?;
     let (mut rotation, mut warnings) =
         plan_first_stage(&cluster, &mut directory, unfinished_rotation, is_forced)?;
     cluster.reload(&directory)?;
@@ -88,10 +87,8 @@ fn plan_first_stage(
 ) -> Result<(Rotation, Vec<String>), CommandError> {
     evidence::check_directory(cluster)?;
     // Once a rotation is planned, `kelson certs renew` is no longer available as the remedy.
-    if let Some(refusal) = cluster
-        .sites
-        .iter()
-        .find_map(|site| site.contradiction(&cluster.layout.quoted_path))
+    if let Some(refusal) =
+        cluster.sites.iter().find_map(|site| site.contradiction(&cluster.layout.quoted_path))
     {
         return Err(anyhow!("{refusal}. Nothing was changed").into());
     }
@@ -203,9 +200,7 @@ fn check_without_reports(expired: &str, is_forced: bool) -> anyhow::Result<Vec<S
     );
     match is_forced {
         true => Ok(vec![warning]),
-        false => Err(anyhow!(
-            "nothing was changed. {warning} To replace the CAs in one run, add --force"
-        )),
+        false => Err(anyhow!("nothing was changed. {warning} To replace the CAs in one run, add --force")),
     }
 }
 
@@ -226,10 +221,7 @@ fn goal(stage: Stage) -> Goal {
 fn stage_overview(stage: Stage) -> Vec<String> {
     let mut lines = vec![format!("This replaces the CAs. {}", stage.describe())];
     match stage {
-        Stage::Bundles => lines.push(format!(
-            "This run then continues. {}",
-            Stage::Identities.describe()
-        )),
+        Stage::Bundles => lines.push(format!("This run then continues. {}", Stage::Identities.describe())),
         Stage::Servers => lines.extend([
             format!("This run then continues. {}", Stage::Removal.describe()),
             "An application that has not loaded the new client-ca.crt will not trust the members.".to_owned(),
@@ -246,15 +238,8 @@ fn next_steps(rotation: &Rotation, directory: &Directory, quoted_path: &str) -> 
         lines.push("The members accept the old and the new CAs. Give each application all three files, and restart it:".to_owned());
         let clients = rotation.new_clients(directory)?;
         lines.push(String::new());
-        lines.extend(
-            clients
-                .iter()
-                .map(|stem| format!("  {stem}.crt  {stem}.key  client-ca.crt")),
-        );
-        lines.extend([
-            String::new(),
-            format!("Then finish with 'kelson cluster rotate-ca {quoted_path}'."),
-        ]);
+        lines.extend(clients.iter().map(|stem| format!("  {stem}.crt  {stem}.key  client-ca.crt")));
+        lines.extend([String::new(), format!("Then finish with 'kelson cluster rotate-ca {quoted_path}'.")]);
         return Ok(lines);
     }
     lines.extend([
@@ -264,11 +249,9 @@ fn next_steps(rotation: &Rotation, directory: &Directory, quoted_path: &str) -> 
         format!("The old keys are in {}.", directory.show(&rotation.former())),
     ]);
     let mixed_bundles = Rotation::bundles_with_other_cas(directory)?;
-    lines.extend((!mixed_bundles.is_empty()).then(|| {
-        format!(
-            "These bundles still contain other CAs: {}.",
-            mixed_bundles.join(", ")
-        )
-    }));
+    lines.extend(
+        (!mixed_bundles.is_empty())
+            .then(|| format!("These bundles still contain other CAs: {}.", mixed_bundles.join(", "))),
+    );
     Ok(lines)
 }

@@ -23,9 +23,7 @@ fn no_observation_fails_a_precondition() {
             machines: (0..MACHINES).map(|index| machine(random, index)).collect(),
             ..World::default()
         };
-        let restore = Recovery::Restore {
-            cluster_id: "a".to_owned(),
-        };
+        let restore = Recovery::Restore { cluster_id: "a".to_owned() };
         let goal = Goal {
             restarts: pick(random, &[Restarts::Stopped, Restarts::All]),
             reboots: random.random_bool(0.2),
@@ -38,11 +36,7 @@ fn no_observation_fails_a_precondition() {
             kinds_of_step.push(std::mem::discriminant(&step));
         }
     }
-    assert_eq!(
-        kinds_of_step.len(),
-        15,
-        "every step but `Upload` and `Deliver` occurs"
-    );
+    assert_eq!(kinds_of_step.len(), 15, "every step but `Upload` and `Deliver` occurs");
 }
 
 fn pick<T: Clone>(random: &mut StdRng, choices: &[T]) -> T {
@@ -56,11 +50,7 @@ fn machine(random: &mut StdRng, index: usize) -> Machine {
         address: String::new(),
         has_moved: random.random_bool(0.1),
         direct_report: random.random_bool(0.1).then(|| view(random, Identity::default())),
-        peer_urls: vec![url(if random.random_bool(0.1) {
-            index + MACHINES
-        } else {
-            index
-        })],
+        peer_urls: vec![url(if random.random_bool(0.1) { index + MACHINES } else { index })],
         role: pick(random, &[Role::Voter, Role::Witness, Role::Replica]),
         intent: pick(random, &[Keep, Skip, Join, Replace, Leave]),
         reach: match random.random_bool(0.9) {
@@ -76,21 +66,10 @@ fn host(random: &mut StdRng, index: usize) -> HostState {
         cluster_id: pick(random, &["a", "a", "b"]).to_owned(),
         member_id: pick(random, &[index, index, 0]).to_string(),
     };
-    let condition = pick(
-        random,
-        &[
-            Stopped,
-            Stopped,
-            Serving,
-            NotServing(String::new()),
-            Unknown(String::new()),
-        ],
-    );
+    let condition =
+        pick(random, &[Stopped, Stopped, Serving, NotServing(String::new()), Unknown(String::new())]);
     HostState {
-        data: pick(
-            random,
-            &[Data::None, Data::Incomplete, Data::Of(identity.clone())],
-        ),
+        data: pick(random, &[Data::None, Data::Incomplete, Data::Of(identity.clone())]),
         view: (condition == Serving || random.random_bool(0.2)).then(|| view(random, identity)),
         condition,
         is_settled: random.random(),
@@ -126,9 +105,7 @@ fn run_state(random: &mut StdRng) -> RunState {
     let halted_share = pick(random, &[0.0, 0.9]);
     RunState {
         started: (0..MACHINES).filter(|_| random.random_bool(0.2)).collect(),
-        halted: (0..MACHINES)
-            .filter(|_| random.random_bool(halted_share))
-            .collect(),
+        halted: (0..MACHINES).filter(|_| random.random_bool(halted_share)).collect(),
         log_ends: (0..random.random_range(0..=MACHINES))
             .map(|index| (index, LogPosition::default()))
             .collect(),

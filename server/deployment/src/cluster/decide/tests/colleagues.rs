@@ -56,10 +56,7 @@ fn pull(operator: &mut Operator) {
     let read_machines: Vec<_> = (0..model.computers.len())
         .filter(|index| model.responds(*index) && model.computers[*index].installed.is_some())
         .collect();
-    let logs: Vec<_> = read_machines
-        .iter()
-        .map(|index| model.computers[*index].trust_log.clone())
-        .collect();
+    let logs: Vec<_> = read_machines.iter().map(|index| model.computers[*index].trust_log.clone()).collect();
     let own_log = model.trust_log.clone();
     // The position in `logs` of the machine with the newest change. `None` if the directory is as new.
     let newest = |subject: Change<'_>| {
@@ -69,10 +66,7 @@ fn pull(operator: &mut Operator) {
         (undelivered.is_empty() && !about(&logs[position]).is_empty()).then_some(position)
     };
     if let Some(position) = newest(Change::Set { variable: "VERSION" }) {
-        model.wanted.version = model.computers[read_machines[position]]
-            .installed
-            .unwrap()
-            .version;
+        model.wanted.version = model.computers[read_machines[position]].installed.unwrap().version;
     }
     let serving_history = read_machines
         .iter()
@@ -80,11 +74,8 @@ fn pull(operator: &mut Operator) {
         .map(|index| model.membership(*index).unwrap().0);
     for index in 0..model.computers.len() {
         let name = format!("m{index}");
-        let logged_place = newest(Change::Member {
-            name: &name,
-            peer_url: None,
-        })
-        .and_then(|position| logs[position].last_place_of(&name));
+        let logged_place = newest(Change::Member { name: &name, peer_url: None })
+            .and_then(|position| logs[position].last_place_of(&name));
         let is_listed = |history: usize| {
             model.histories[history]
                 .members
@@ -107,9 +98,7 @@ fn advice(message: &str, operator: &Operator) -> Option<Command> {
     {
         return Some(Command::Restore(Vec::new()));
     }
-    let (_, rest) = message
-        .split_once("'kelson cluster ")
-        .unwrap_or_else(|| panic!("no remedy: {message}"));
+    let (_, rest) = message.split_once("'kelson cluster ").unwrap_or_else(|| panic!("no remedy: {message}"));
     let words: Vec<_> = rest.split('\'').next().unwrap().split(' ').collect();
     let machine = || usize::from(words[2].as_bytes()[1] - b'0');
     Some(match words[0] {
@@ -142,9 +131,9 @@ fn follow_last_message(operator: &mut Operator) {
         let message = match operator.run(&command) {
             Ending::Done(leftovers) if leftovers.is_empty() && command == APPLY => return,
             Ending::Refused(cause) => cause,
-            Ending::Done(mut leftovers) => leftovers
-                .pop()
-                .unwrap_or_else(|| "'kelson cluster apply'".to_owned()),
+            Ending::Done(mut leftovers) => {
+                leftovers.pop().unwrap_or_else(|| "'kelson cluster apply'".to_owned())
+            }
             Ending::Interrupted => unreachable!("nothing interrupts it"),
         };
         println!("{command:?}: {message}");
@@ -165,11 +154,8 @@ fn any_command(random: &mut StdRng, operator: &Operator, next_version: u32) -> O
     let computers = &operator.model.computers;
     let machine = random.random_range(0..computers.len());
     let is_present = computers[machine].is_in_directory;
-    let has_others = computers
-        .iter()
-        .filter(|computer| computer.is_in_directory && computer.role == Voter)
-        .count()
-        > 1;
+    let has_others =
+        computers.iter().filter(|computer| computer.is_in_directory && computer.role == Voter).count() > 1;
     Some(match random.random_range(0..12) {
         0 | 1 => Command::Set(next_version),
         2 if is_present => Command::Replace(machine),
@@ -262,10 +248,7 @@ fn a_copy_that_lacks_a_revocation_reports_the_member_that_has_missed_it() {
     heal(&mut operator.model);
     other_copy.swap(&mut operator);
     let ending = format!("{:?}", operator.run(&Command::Reboot));
-    assert!(
-        ending.contains("m2 still accepts the revoked client app1"),
-        "{ending}"
-    );
+    assert!(ending.contains("m2 still accepts the revoked client app1"), "{ending}");
     follow_last_message(&mut operator);
     assert_converged(&mut operator);
 }

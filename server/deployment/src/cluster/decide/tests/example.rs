@@ -41,14 +41,8 @@ fn a_run_that_is_interrupted_after_round_2_continues_with_round_3() {
 #[test]
 fn a_bad_setting_is_rolled_back_before_it_reaches_a_second_member() {
     let mut operator = running(&[Voter; 3]);
-    assert!(matches!(
-        operator.run(&Command::Set(BAD_VERSION)),
-        Ending::Refused(_)
-    ));
-    assert_eq!(
-        operator.steps,
-        [Step::Deliver(1), Step::Start(1), Step::RollBack(1)]
-    );
+    assert!(matches!(operator.run(&Command::Set(BAD_VERSION)), Ending::Refused(_)));
+    assert_eq!(operator.steps, [Step::Deliver(1), Step::Start(1), Step::RollBack(1)]);
 }
 
 #[test]

@@ -48,9 +48,7 @@ fn running(roles: &[Role]) -> Operator {
 fn strike(model: &mut Model, machine: usize, fault: Fault) {
     let computer = &mut model.computers[machine];
     computer.fault = fault;
-    computer
-        .running
-        .take_if(|_| matches!(fault, Fault::Off | Fault::Foreign));
+    computer.running.take_if(|_| matches!(fault, Fault::Off | Fault::Foreign));
 }
 
 fn lose_disk(model: &mut Model, machine: usize) {
@@ -73,16 +71,12 @@ fn heal(model: &mut Model) {
 fn assert_converged(operator: &mut Operator) {
     assert_eq!((operator.run(&APPLY), &operator.steps[..]), (FINISHED, &[][..]));
     let model = &operator.model;
-    let members: Vec<_> = (0..model.computers.len())
-        .filter(|index| model.computers[*index].is_in_directory)
-        .collect();
+    let members: Vec<_> =
+        (0..model.computers.len()).filter(|index| model.computers[*index].is_in_directory).collect();
     assert_eq!(model.histories[model.live()[0]].members.len(), members.len());
     for machine in members {
         let computer = &model.computers[machine];
-        assert!(
-            model.serves(machine) && computer.is_enabled && computer.former.is_none(),
-            "m{machine}"
-        );
+        assert!(model.serves(machine) && computer.is_enabled && computer.former.is_none(), "m{machine}");
         assert!(
             computer.installed == Some(model.wanted)
                 && computer.running.unwrap().version == model.wanted.version
@@ -98,10 +92,8 @@ fn tasks(roles: &[Role]) -> Vec<(Operator, Command)> {
         operator
     };
     let voters = roles.iter().filter(|role| **role != Replica).count();
-    let mut tasks: Vec<_> = (voters == roles.len())
-        .then(|| (Operator::new(roles), APPLY))
-        .into_iter()
-        .collect();
+    let mut tasks: Vec<_> =
+        (voters == roles.len()).then(|| (Operator::new(roles), APPLY)).into_iter().collect();
     tasks.push((after(&|model| model.wanted.version += 1), APPLY));
     tasks.push((running(roles), Command::Reboot));
     tasks.push((running(roles), Command::Add(roles.len())));
@@ -138,18 +130,11 @@ fn a_command_that_is_interrupted_at_any_step_finishes_when_it_is_repeated() {
 #[test]
 fn only_the_logs_of_a_majority_of_the_voters_show_that_no_write_is_lost() {
     let mut operator = running(&[Voter, Voter, Voter, Replica]);
-    operator
-        .model
-        .computers
-        .iter_mut()
-        .for_each(|computer| computer.running = None);
+    operator.model.computers.iter_mut().for_each(|computer| computer.running = None);
     let has_read_majority = |model: &Model, read: &[usize], survivor| {
         let run_state = RunState {
             survivor,
-            log_ends: read
-                .iter()
-                .map(|machine| (*machine, Default::default()))
-                .collect(),
+            log_ends: read.iter().map(|machine| (*machine, Default::default())).collect(),
             ..RunState::default()
         };
         let intents: Vec<_> = (0..4).map(|index| (index, Intent::Keep)).collect();
@@ -236,12 +221,10 @@ fn follow_remedies(operator: &mut Operator) {
             _ if !has_quorum => {
                 let computers = operator.model.computers.iter_mut().enumerate();
                 let strangers =
-                    computers
-                        .filter(|(_, computer)| !computer.is_in_directory)
-                        .map(|(machine, computer)| {
-                            computer.running = None;
-                            machine
-                        });
+                    computers.filter(|(_, computer)| !computer.is_in_directory).map(|(machine, computer)| {
+                        computer.running = None;
+                        machine
+                    });
                 let without: Vec<_> = strangers.collect();
                 vec![Command::Recover(without.clone()), Command::Restore(without)]
             }
@@ -254,9 +237,7 @@ fn follow_remedies(operator: &mut Operator) {
         let endings = remedies.iter().map(|remedy| operator.run(remedy));
         println!(
             "{advice} -> {:?}",
-            endings
-                .take_while(|ending| matches!(ending, Ending::Refused(_)))
-                .collect::<Vec<_>>()
+            endings.take_while(|ending| matches!(ending, Ending::Refused(_))).collect::<Vec<_>>()
         );
     }
     panic!("the remedies do not end");
@@ -277,14 +258,9 @@ fn a_stopped_member_starts_before_a_removal_that_needs_its_vote() {
     let mut operator = running(&[Voter; 4]);
     operator.model.computers[2].running = None;
     assert_eq!(operator.run(&Command::Remove(3)), FINISHED);
-    operator
-        .steps
-        .retain(|step| matches!(step, Step::Start(_) | Step::Halt(_) | Step::RemoveMember(_)));
+    operator.steps.retain(|step| matches!(step, Step::Start(_) | Step::Halt(_) | Step::RemoveMember(_)));
     assert!(
-        matches!(
-            operator.steps[..],
-            [Step::Start(2), Step::Halt(3), Step::RemoveMember(_)]
-        ),
+        matches!(operator.steps[..], [Step::Start(2), Step::Halt(3), Step::RemoveMember(_)]),
         "{:?}",
         operator.steps
     );
@@ -296,37 +272,23 @@ fn a_stopped_voter_starts_before_a_replica_that_the_leader_would_refuse() {
     operator.model.computers[2].running = None;
     operator.model.computers[3].role = Replica;
     assert_eq!(operator.run(&Command::Add(3)), FINISHED);
-    operator
-        .steps
-        .retain(|step| matches!(step, Step::Start(_) | Step::AddMember(_)));
-    assert_eq!(
-        operator.steps,
-        [Step::Start(2), Step::AddMember(3), Step::Start(3)]
-    );
+    operator.steps.retain(|step| matches!(step, Step::Start(_) | Step::AddMember(_)));
+    assert_eq!(operator.steps, [Step::Start(2), Step::AddMember(3), Step::Start(3)]);
 }
 
 #[test]
 fn a_replica_is_refused_before_any_step_only_if_the_leader_would_refuse_it() {
-    for (voters, fault, is_refused) in [
-        (3, Fault::Off, true),
-        (3, Fault::NoLogin, false),
-        (4, Fault::Off, false),
-    ] {
+    for (voters, fault, is_refused) in
+        [(3, Fault::Off, true), (3, Fault::NoLogin, false), (4, Fault::Off, false)]
+    {
         let mut operator = running(&vec![Voter; voters]);
         strike(&mut operator.model, 2, fault);
         operator.model.computers[voters].role = Replica;
         let ending = operator.run(&Command::Add(voters));
-        let context = format!(
-            "{voters} voters, {fault:?}: {ending:?} after {:?}",
-            operator.steps
-        );
+        let context = format!("{voters} voters, {fault:?}: {ending:?} after {:?}", operator.steps);
         assert_eq!(operator.steps.is_empty(), is_refused, "{context}");
         assert!(!context.contains("has no data"), "{context}");
-        assert_eq!(
-            operator.steps.contains(&Step::AddMember(voters)),
-            !is_refused,
-            "{context}"
-        );
+        assert_eq!(operator.steps.contains(&Step::AddMember(voters)), !is_refused, "{context}");
     }
 }
 
@@ -336,9 +298,8 @@ fn the_plan_warns_only_of_a_member_that_may_be_removed_while_it_serves() {
         let mut operator = running(&vec![Voter; voters]);
         (1..=stopped).for_each(|machine| operator.model.computers[machine].running = None);
         (0..4).for_each(|_| operator.model.tick());
-        let intents: Vec<_> = (0..voters)
-            .map(|index| (index, if index == 0 { Intent::Leave } else { Intent::Keep }))
-            .collect();
+        let intents: Vec<_> =
+            (0..voters).map(|index| (index, if index == 0 { Intent::Leave } else { Intent::Keep })).collect();
         let (goal, run_state) = (Goal::default(), RunState::default());
         let world = operator.model.observe(&intents, &run_state);
         let text = plan::text(&world, &Forecast::of(&world, &goal, &run_state)).join("\n");
@@ -368,10 +329,7 @@ fn a_member_that_is_lost_during_its_removal_can_be_left_out_of_a_recovery() {
     lose_disk(&mut operator.model, 1);
     (0..4).for_each(|_| operator.tick());
     let refusal = format!("{:?}", operator.run(&Command::Recover(Vec::new())));
-    assert!(
-        refusal.contains("whose removal is unfinished") && refusal.contains("--without m1"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("whose removal is unfinished") && refusal.contains("--without m1"), "{refusal}");
     assert_eq!(operator.run(&Command::Recover(vec![1])), FINISHED);
 }
 
@@ -380,10 +338,7 @@ fn a_workstation_that_reaches_no_machine_is_advised_no_recovery() {
     let mut operator = running(&[Voter; 3]);
     (0..3).for_each(|machine| strike(&mut operator.model, machine, Fault::NoLogin));
     let advice = format!("{:?}", operator.run(&APPLY));
-    assert!(
-        advice.contains("SSH_USER") && !advice.contains("kelson cluster re"),
-        "{advice}"
-    );
+    assert!(advice.contains("SSH_USER") && !advice.contains("kelson cluster re"), "{advice}");
 }
 
 #[test]
@@ -403,11 +358,7 @@ fn a_restart_that_would_cost_the_quorum_is_refused_before_any_change() {
     operator.model.wanted.version += 1;
     strike(&mut operator.model, 4, Fault::Off);
     assert!(matches!(operator.run(&APPLY), Ending::Done(leftovers) if leftovers.len() == 1));
-    assert!(
-        operator.model.computers[..4]
-            .iter()
-            .all(|computer| computer.running.unwrap().version == 2)
-    );
+    assert!(operator.model.computers[..4].iter().all(|computer| computer.running.unwrap().version == 2));
 }
 
 #[test]
@@ -431,23 +382,14 @@ fn a_member_that_was_broken_before_keeps_no_change_from_the_others() {
     assert!(
         matches!(operator.run(&Command::Set(2)), Ending::Done(leftovers) if leftovers[0].contains("replace DIR m4"))
     );
-    assert!(
-        operator.model.computers[..4]
-            .iter()
-            .all(|computer| computer.running.unwrap().version == 2)
-    );
+    assert!(operator.model.computers[..4].iter().all(|computer| computer.running.unwrap().version == 2));
     // A member that was only stopped shows a bad change, which then reaches no other.
     let mut operator = running(&[Voter; 5]);
     operator.model.computers[4].running = None;
     assert!(
         matches!(operator.run(&Command::Set(BAD_VERSION)), Ending::Refused(cause) if cause.contains("were rolled back"))
     );
-    assert!(
-        !operator
-            .steps
-            .iter()
-            .any(|step| matches!(step, Step::Start(0..4) | Step::Deliver(0..4)))
-    );
+    assert!(!operator.steps.iter().any(|step| matches!(step, Step::Start(0..4) | Step::Deliver(0..4))));
 }
 
 #[test]
@@ -487,17 +429,8 @@ fn a_restore_that_stops_before_it_changes_data_starts_the_members_again() {
 #[test]
 fn a_failed_first_start_leaves_no_service_enabled() {
     let mut operator = Operator::new(&[Voter; 3]);
-    assert!(matches!(
-        operator.run(&Command::Set(BAD_VERSION)),
-        Ending::Refused(_)
-    ));
-    assert!(
-        operator
-            .model
-            .computers
-            .iter()
-            .all(|computer| !computer.is_enabled)
-    );
+    assert!(matches!(operator.run(&Command::Set(BAD_VERSION)), Ending::Refused(_)));
+    assert!(operator.model.computers.iter().all(|computer| !computer.is_enabled));
 }
 
 #[test]
@@ -527,11 +460,7 @@ fn a_setting_that_was_edited_by_hand_reaches_only_the_members_that_are_recreated
         operator.model.wanted.version = 2;
         assert_eq!(operator.run(&command), FINISHED);
         let has_edit = |index: &usize| operator.model.computers[*index].installed.unwrap().version == 2;
-        assert_eq!(
-            (0..3).filter(has_edit).collect::<Vec<_>>(),
-            recreated,
-            "{command:?}"
-        );
+        assert_eq!((0..3).filter(has_edit).collect::<Vec<_>>(), recreated, "{command:?}");
     }
 }
 
@@ -543,12 +472,7 @@ fn a_machine_with_old_data_gets_the_settings_only_after_that_data_is_set_aside()
     assert_eq!(operator.run(&Command::Replace(1)), FINISHED);
     assert_eq!(
         operator.steps[1..],
-        [
-            Step::SetAside(1),
-            Step::Deliver(1),
-            Step::AddMember(1),
-            Step::Start(1)
-        ]
+        [Step::SetAside(1), Step::Deliver(1), Step::AddMember(1), Step::Start(1)]
     );
     assert_eq!(operator.planned, operator.steps);
 }
@@ -557,18 +481,11 @@ fn a_machine_with_old_data_gets_the_settings_only_after_that_data_is_set_aside()
 #[test]
 fn every_command_locks_out_a_client_that_was_revoked_while_a_machine_was_off() {
     for (mut operator, command) in tasks(&[Voter; 3]) {
-        let revocation = Change::Revoked {
-            serial: "01",
-            client: "app",
-        };
+        let revocation = Change::Revoked { serial: "01", client: "app" };
         operator.model.trust_log.record(revocation).unwrap();
         operator.model.computers[0].trust_log = operator.model.trust_log.clone();
         assert_eq!(operator.run(&command), FINISHED, "{command:?}");
-        assert_eq!(
-            operator.model.computers[2].trust_log.revocations().len(),
-            1,
-            "{command:?}"
-        );
+        assert_eq!(operator.model.computers[2].trust_log.revocations().len(), 1, "{command:?}");
     }
 }
 
@@ -619,10 +536,7 @@ fn a_tls_error_is_never_a_reason_to_recover_or_to_replace() {
         assert!(advice(&world).contains("kelson cluster recover"));
         world.rejecting_members = ["m0", "m1", "m2"].map(str::to_owned).into();
         let advice = advice(&world);
-        assert!(
-            advice.contains("server certificate") && !advice.contains("kelson cluster re"),
-            "{advice}"
-        );
+        assert!(advice.contains("server certificate") && !advice.contains("kelson cluster re"), "{advice}");
     }
 }
 
@@ -679,18 +593,11 @@ fn an_outdated_directory_starts_no_cluster_beside_members_that_it_lacks() {
 fn a_change_that_makes_members_exit_is_taken_back_on_all_that_were_down() {
     for roles in SHAPES {
         let mut operator = running(roles);
-        operator
-            .model
-            .computers
-            .iter_mut()
-            .for_each(|computer| computer.running = None);
+        operator.model.computers.iter_mut().for_each(|computer| computer.running = None);
         operator.model.wanted.version = BAD_VERSION;
         assert!(matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("were rolled back")));
         operator.model.tick();
-        assert!(
-            (0..roles.len()).all(|index| operator.model.serves(index)),
-            "{roles:?}"
-        );
+        assert!((0..roles.len()).all(|index| operator.model.serves(index)), "{roles:?}");
     }
 }
 
@@ -705,8 +612,7 @@ fn the_plan_names_a_change_of_the_release() {
             if let Reach::Reachable(host) = &mut machine.reach {
                 host.view.as_mut().unwrap().version = "7.9.0".to_owned();
                 host.needs_upload = index < recipients;
-                host.outdated
-                    .extend(host.needs_upload.then(|| THE_BINARY.to_owned()));
+                host.outdated.extend(host.needs_upload.then(|| THE_BINARY.to_owned()));
             }
         }
         plan::text(&world, &Forecast::of(&world, &Goal::default(), &run_state)).join("\n")
@@ -728,8 +634,7 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
             let (Reach::Reachable(host), version) = (&mut machine.reach, marked.trim_end_matches('!')) else {
                 unreachable!("all machines are reachable");
             };
-            host.outdated
-                .extend((version != binary).then(|| THE_BINARY.to_owned()));
+            host.outdated.extend((version != binary).then(|| THE_BINARY.to_owned()));
             host.view.as_mut().unwrap().version = version.to_owned();
             if version.is_empty() {
                 (host.condition, host.view) = (Condition::Stopped, None);
@@ -738,9 +643,7 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
             if marked != version {
                 host.condition = Condition::NotServing("it has no leader".to_owned());
             }
-            world
-                .running_versions
-                .insert(machine.name.clone(), version.to_owned());
+            world.running_versions.insert(machine.name.clone(), version.to_owned());
         }
         match decide(&world, goal, &run_state) {
             Next::Refuse(text) => text,
@@ -749,10 +652,7 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
     };
     let refusal = |versions, binary| refusal_of(&Goal::default(), versions, binary);
     let (previous, this) = (PREVIOUS_RELEASE, KELSON_VERSION);
-    let recover = Goal {
-        recovery: Some(crate::cluster::world::Recovery::Force),
-        ..Goal::default()
-    };
+    let recover = Goal { recovery: Some(crate::cluster::world::Recovery::Force), ..Goal::default() };
     assert!(refusal_of(&recover, ["0.9.0"; 3], this).contains("with the binary of 0.9.0"));
     assert!(!refusal_of(&recover, [previous; 3], this).contains("runs Kelson"));
     for (versions, binary, expected) in [
@@ -780,10 +680,7 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
 fn a_machine_of_another_cluster_stops_every_command() {
     for (mut operator, command) in tasks(&[Voter; 3]) {
         strike(&mut operator.model, 2, Fault::Foreign);
-        assert_eq!(
-            operator.run(&command),
-            Ending::Refused("m2: another cluster".to_owned())
-        );
+        assert_eq!(operator.run(&command), Ending::Refused("m2: another cluster".to_owned()));
     }
 }
 
@@ -831,16 +728,11 @@ fn the_advice_for_a_move_names_the_form_with_an_address() {
     let (mut model, run_state) = (running(&[Voter; 3]).model, RunState::default());
     strike(&mut model, 2, Fault::Off);
     for intents in [[(2, Intent::Replace)], [(3, Intent::Keep)]] {
-        let mut world = model.observe(
-            &[&[(0, Intent::Keep), (1, Intent::Keep)], &intents[..]].concat(),
-            &run_state,
-        );
+        let mut world =
+            model.observe(&[&[(0, Intent::Keep), (1, Intent::Keep)], &intents[..]].concat(), &run_state);
         world.machines[2].name = "m2".to_owned();
         let next = decide(&world, &Goal::default(), &run_state);
-        assert!(
-            matches!(&next, Next::Refuse(cause) if cause.contains("replace DIR m2=ADDRESS")),
-            "{next:?}"
-        );
+        assert!(matches!(&next, Next::Refuse(cause) if cause.contains("replace DIR m2=ADDRESS")), "{next:?}");
     }
 }
 
@@ -860,9 +752,8 @@ fn recover_refuses_while_a_quorum_serves_or_can_be_started() {
 /// after its forced start.
 #[test]
 fn a_repeated_recover_gives_up_no_quorum_that_has_returned() {
-    for (count, decisions) in [3, 5]
-        .into_iter()
-        .flat_map(|count| (0..14).map(move |decisions| (count, decisions)))
+    for (count, decisions) in
+        [3, 5].into_iter().flat_map(|count| (0..14).map(move |decisions| (count, decisions)))
     {
         for returned in 1..1_u32 << (count - 1) {
             for (is_cut, stops_them) in [(true, false), (true, true), (false, true)] {
@@ -872,9 +763,8 @@ fn a_repeated_recover_gives_up_no_quorum_that_has_returned() {
                 let (mut operator, mut left) = (running(&vec![Voter; count]), 0..decisions);
                 (1..count).for_each(|index| strike(&mut operator.model, index, Fault::Off));
                 operator.ends_before_force = is_cut;
-                let ending = operator.run_with(&Command::Recover((1..count).collect::<Vec<_>>()), |_| {
-                    left.next().is_some()
-                });
+                let ending = operator
+                    .run_with(&Command::Recover((1..count).collect::<Vec<_>>()), |_| left.next().is_some());
                 if ending != Ending::Interrupted {
                     continue;
                 }
@@ -945,24 +835,16 @@ fn a_repeated_recover_starts_an_added_member_before_it_adds_the_next() {
     let mut operator = running(&[Voter; 3]);
     (1..3).for_each(|machine| lose_disk(&mut operator.model, machine));
     let recover = Command::Recover(Vec::new());
-    operator.run_with(&recover, |model| {
-        model.histories.last().unwrap().members.len() != 2
-    });
+    operator.run_with(&recover, |model| model.histories.last().unwrap().members.len() != 2);
     assert_eq!(operator.steps.last(), Some(&Step::AddMember(1)));
     assert_eq!(operator.run(&recover), FINISHED);
-    assert_eq!(
-        operator.steps,
-        [Step::Start(1), Step::AddMember(2), Step::Start(2)]
-    );
+    assert_eq!(operator.steps, [Step::Start(1), Step::AddMember(2), Step::Start(2)]);
 }
 
 #[test]
 fn a_repeated_replacement_spares_the_new_member() {
     let mut operator = running(&[Voter; 3]);
-    assert_eq!(
-        (operator.run(&Command::Replace(1)), &operator.steps[..]),
-        (FINISHED, &[][..])
-    );
+    assert_eq!((operator.run(&Command::Replace(1)), &operator.steps[..]), (FINISHED, &[][..]));
 }
 
 /// A run holds the lock of each machine that it can ask, so two runs at once see disjoint sets of machines.
@@ -976,13 +858,8 @@ fn of_two_runs_at_once_at_most_one_stops_a_member() {
             (0..count)
                 .filter(|index| (locked >> index) & 1 == 0)
                 .for_each(|index| strike(&mut model, index, Fault::NoLogin));
-            let (goal, run_state) = (
-                Goal {
-                    restarts: Restarts::All,
-                    ..Goal::default()
-                },
-                RunState::default(),
-            );
+            let (goal, run_state) =
+                (Goal { restarts: Restarts::All, ..Goal::default() }, RunState::default());
             matches!(
                 decide(&model.observe(&intents, &run_state), &goal, &run_state),
                 Next::Do(Step::Start(_))
@@ -999,10 +876,7 @@ fn an_unsafe_step_fails_its_precondition() {
     let mut model = running(&[Voter; 3]).model;
     model.computers[2].running = None;
     let (goal, run_state) = (Goal::default(), RunState::default());
-    let world = model.observe(
-        &[(0, Intent::Keep), (1, Intent::Leave), (2, Intent::Keep)],
-        &run_state,
-    );
+    let world = model.observe(&[(0, Intent::Keep), (1, Intent::Leave), (2, Intent::Keep)], &run_state);
     let situation = Situation::new(&world, &goal, &run_state);
     let removal = |machine: usize| Step::RemoveMember(model.histories[0].members[machine].clone());
     for (step, words) in [

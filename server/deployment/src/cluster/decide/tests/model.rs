@@ -139,10 +139,7 @@ impl Model {
         Self {
             computers: roles.iter().chain(&[Role::Voter]).enumerate().map(bare).collect(),
             histories: Vec::new(),
-            wanted: Settings {
-                version: 1,
-                bootstraps: true,
-            },
+            wanted: Settings { version: 1, bootstraps: true },
             trust_log: Log::default(),
             recipients: (0..=roles.len()).collect(),
             recreated: Vec::new(),
@@ -153,13 +150,7 @@ impl Model {
     pub(super) fn new_entry(&mut self, machine: usize, suffrage: Suffrage) -> Entry {
         self.next_id += 1;
         let (id, name) = (format!("{:x}", self.next_id), String::new());
-        Entry {
-            id,
-            name,
-            peer_urls: vec![url(machine)],
-            suffrage,
-            is_connected: false,
-        }
+        Entry { id, name, peer_urls: vec![url(machine)], suffrage, is_connected: false }
     }
 
     /// Begins a history of the voters among `machines`, and returns its index.
@@ -167,25 +158,15 @@ impl Model {
         machines.retain(|index| {
             self.computers[*index].role != Role::Replica && self.computers[*index].is_in_directory
         });
-        let members = machines
-            .into_iter()
-            .map(|index| self.new_entry(index, Suffrage::Voter))
-            .collect();
-        self.histories.push(History {
-            cluster_id: cluster_id.to_owned(),
-            members,
-            committed: 0,
-        });
+        let members = machines.into_iter().map(|index| self.new_entry(index, Suffrage::Voter)).collect();
+        self.histories.push(History { cluster_id: cluster_id.to_owned(), members, committed: 0 });
         self.histories.len() - 1
     }
 
     /// Returns the history and the entry of the member whose data `machine` has, if that is still listed.
     pub(super) fn membership(&self, machine: usize) -> Option<(usize, &Entry)> {
         let disk = self.computers[machine].disk.as_ref()?;
-        let entry = self.histories[disk.history]
-            .members
-            .iter()
-            .find(|entry| entry.id == disk.member_id)?;
+        let entry = self.histories[disk.history].members.iter().find(|entry| entry.id == disk.member_id)?;
         Some((disk.history, entry))
     }
 
@@ -199,30 +180,19 @@ impl Model {
             self.membership(*index)
                 .is_some_and(|(of, entry)| of == history && entry.suffrage == Suffrage::Voter)
         };
-        2 * (0..self.computers.len())
-            .filter(votes)
-            .filter(|index| counts(*index))
-            .count()
+        2 * (0..self.computers.len()).filter(votes).filter(|index| counts(*index)).count()
             > self.voter_count(history)
     }
 
     pub(super) fn voter_count(&self, history: usize) -> usize {
-        self.histories[history]
-            .members
-            .iter()
-            .filter(|entry| entry.suffrage == Suffrage::Voter)
-            .count()
+        self.histories[history].members.iter().filter(|entry| entry.suffrage == Suffrage::Voter).count()
     }
 
     /// Whether `history` has begun with a forced start, and still has no other member.
     pub(super) fn is_forced(&self, history: usize) -> bool {
-        let History {
-            cluster_id, members, ..
-        } = &self.histories[history];
+        let History { cluster_id, members, .. } = &self.histories[history];
         members.len() == 1
-            && self.histories[..history]
-                .iter()
-                .any(|earlier| earlier.cluster_id == *cluster_id)
+            && self.histories[..history].iter().any(|earlier| earlier.cluster_id == *cluster_id)
     }
 
     /// Returns the histories that have a quorum.
@@ -261,15 +231,9 @@ impl Model {
             self.histories[history].committed += 1;
             for machine in 0..self.computers.len() {
                 if self.is_up(machine) && self.membership(machine).is_some_and(|(of, _)| of == history) {
-                    let (disk, history) = (
-                        self.computers[machine].disk.as_mut().unwrap(),
-                        &mut self.histories[history],
-                    );
-                    let entry = history
-                        .members
-                        .iter_mut()
-                        .find(|entry| entry.id == disk.member_id)
-                        .unwrap();
+                    let (disk, history) =
+                        (self.computers[machine].disk.as_mut().unwrap(), &mut self.histories[history]);
+                    let entry = history.members.iter_mut().find(|entry| entry.id == disk.member_id).unwrap();
                     (disk.log, entry.name) = (history.committed, format!("m{machine}"));
                     if entry.suffrage == Suffrage::Joining {
                         entry.suffrage = Suffrage::Voter;
@@ -279,19 +243,14 @@ impl Model {
         }
         for machine in 0..self.computers.len() {
             let is_well = self.serves(machine) && self.computers[machine].fault != Fault::Mute;
-            let served = self
-                .membership(machine)
-                .filter(|_| self.serves(machine))
-                .map(|(history, _)| history);
+            let served =
+                self.membership(machine).filter(|_| self.serves(machine)).map(|(history, _)| history);
             let computer = &mut self.computers[machine];
             computer.idle_ticks = if is_well { 0 } else { computer.idle_ticks + 1 };
             if let (Some(plane), Some(history)) = (&mut computer.control_plane, served) {
                 plane.ticks += 1;
                 let cache = *plane.cache.get_or_insert(history);
-                assert_eq!(
-                    cache, history,
-                    "the control plane of m{machine} has a cache of replaced data"
-                );
+                assert_eq!(cache, history, "the control plane of m{machine} has a cache of replaced data");
             }
         }
     }
@@ -315,20 +274,12 @@ impl Model {
             let mut members = self.histories[history].members.iter();
             Some((
                 history,
-                members
-                    .find(|entry| entry.peer_urls == [url(machine)] && entry.name.is_empty())?
-                    .id
-                    .clone(),
+                members.find(|entry| entry.peer_urls == [url(machine)] && entry.name.is_empty())?.id.clone(),
             ))
         });
         match entry {
             Some((history, member_id)) => {
-                self.computers[machine].disk = Some(Disk {
-                    history,
-                    member_id,
-                    log: 0,
-                    was_removed: false,
-                })
+                self.computers[machine].disk = Some(Disk { history, member_id, log: 0, was_removed: false })
             }
             None => self.computers[machine].running = None,
         }
@@ -370,10 +321,9 @@ impl Model {
     /// Returns the settings that the present command gives `machine`.
     pub(super) fn target(&self, machine: usize) -> Settings {
         match self.computers[machine].installed {
-            Some(own) if !self.recipients.contains(&machine) => Settings {
-                bootstraps: own.bootstraps && self.wanted.bootstraps,
-                ..own
-            },
+            Some(own) if !self.recipients.contains(&machine) => {
+                Settings { bootstraps: own.bootstraps && self.wanted.bootstraps, ..own }
+            }
             _ => self.wanted,
         }
     }
@@ -398,9 +348,8 @@ impl Model {
 
     /// Returns a logged change that a run with `intents` would undo.
     fn undone_change(&self, intents: &[(usize, Intent)]) -> Option<String> {
-        let reachable = intents
-            .iter()
-            .filter(|(index, intent)| self.responds(*index) && *intent != Intent::Leave);
+        let reachable =
+            intents.iter().filter(|(index, intent)| self.responds(*index) && *intent != Intent::Leave);
         let delivers_settings = reachable.clone().any(|(index, intent)| {
             let is_recreated = self.recreated.contains(index) && !self.serves(*index);
             intent.is_managed()
@@ -408,29 +357,25 @@ impl Model {
                     || self.recipients.contains(index)
                     || self.computers[*index].installed.is_none())
         });
-        reachable
-            .map(|(index, _)| &self.computers[*index])
-            .find_map(|computer| {
-                let missed = self.trust_log.missed(&computer.trust_log);
-                let mut changes = missed.changes();
-                let undone = changes.find(|change| match *change {
-                    Change::Member { name, peer_url } => {
-                        let stays = |(index, intent): &(usize, Intent)| {
-                            format!("m{index}") == name && *intent != Intent::Leave
-                        };
-                        intents.iter().any(stays) != peer_url.is_some()
-                            && computer.trust_log.last_place_of(name) == Some(peer_url)
-                    }
-                    Change::Revoked { .. } => delivers_settings,
-                    _ => {
-                        delivers_settings
-                            && computer
-                                .installed
-                                .is_some_and(|own| own.version != self.wanted.version)
-                    }
-                });
-                undone.map(|change| change.to_string())
-            })
+        reachable.map(|(index, _)| &self.computers[*index]).find_map(|computer| {
+            let missed = self.trust_log.missed(&computer.trust_log);
+            let mut changes = missed.changes();
+            let undone = changes.find(|change| match *change {
+                Change::Member { name, peer_url } => {
+                    let stays = |(index, intent): &(usize, Intent)| {
+                        format!("m{index}") == name && *intent != Intent::Leave
+                    };
+                    intents.iter().any(stays) != peer_url.is_some()
+                        && computer.trust_log.last_place_of(name) == Some(peer_url)
+                }
+                Change::Revoked { .. } => delivers_settings,
+                _ => {
+                    delivers_settings
+                        && computer.installed.is_some_and(|own| own.version != self.wanted.version)
+                }
+            });
+            undone.map(|change| change.to_string())
+        })
     }
 
     /// Returns what a run sees. `intents` pairs each of its machines with an index into [`Self::computers`].
@@ -438,10 +383,8 @@ impl Model {
         let revocations = self.known_revocations(intents);
         let machine = |(position, &(index, intent)): (usize, &(usize, Intent))| {
             let mut host = self.host(index, run_state.started.contains(&position));
-            host.failure_with_change = run_state
-                .rolled_back
-                .contains(&position)
-                .then(|| "has failed".to_owned());
+            host.failure_with_change =
+                run_state.rolled_back.contains(&position).then(|| "has failed".to_owned());
             host.accepted_revoked_client =
                 revocations.client_not_revoked_in(&self.computers[index].trust_log);
             let is_sighted = self.computers[index].fault == Fault::NoLogin && host.is_serving();
@@ -491,10 +434,7 @@ impl Model {
                 .is_some_and(|running| Some(running.version) != settings.map(|settings| settings.version))
         };
         HostState {
-            view: identity
-                .clone()
-                .filter(|_| has_report)
-                .and_then(|identity| self.view(machine, identity)),
+            view: identity.clone().filter(|_| has_report).and_then(|identity| self.view(machine, identity)),
             data: identity.map_or(Data::None, Data::Of),
             condition,
             is_settled: computer.idle_ticks > 2,
@@ -553,9 +493,7 @@ impl Model {
     /// A member gives a report once it has been part of a quorum. The serving voter with the lowest index
     /// leads.
     fn view(&self, machine: usize, identity: Identity) -> Option<View> {
-        let (history, _) = self
-            .membership(machine)
-            .filter(|(_, entry)| !entry.name.is_empty())?;
+        let (history, _) = self.membership(machine).filter(|(_, entry)| !entry.name.is_empty())?;
         let peers = || {
             (0..self.computers.len())
                 .filter(|index| self.is_up(*index))
@@ -568,16 +506,8 @@ impl Model {
         let leader = peers().find(|(index, (of, entry))| {
             *of == history && entry.suffrage == Suffrage::Voter && self.serves(*index)
         });
-        let (is_leader, applied_index) = (
-            leader.is_some_and(|(index, _)| index == machine),
-            self.computers[machine].disk.as_ref()?.log,
-        );
-        Some(View {
-            identity,
-            is_leader,
-            applied_index,
-            members,
-            ..View::default()
-        })
+        let (is_leader, applied_index) =
+            (leader.is_some_and(|(index, _)| index == machine), self.computers[machine].disk.as_ref()?.log);
+        Some(View { identity, is_leader, applied_index, members, ..View::default() })
     }
 }

@@ -111,16 +111,12 @@ impl Operator {
                     if leftovers.is_empty() {
                         self.model.assert_no_revoked_client_is_accepted(&intents);
                     }
-                    self.record
-                        .take_if(|_| world.hosts().any(|host| host.is_serving()));
+                    self.record.take_if(|_| world.hosts().any(|host| host.is_serving()));
                     return Ending::Done(leftovers);
                 }
                 Next::Refuse(cause) => {
                     let restarts = undo::restarts(&before, &world, &goal, &run_state);
-                    for step in restarts
-                        .iter()
-                        .chain(&undo::halts(&before, &world, &goal, &run_state))
-                    {
+                    for step in restarts.iter().chain(&undo::halts(&before, &world, &goal, &run_state)) {
                         self.take(step, &intents, &mut run_state);
                     }
                     return Ending::Refused(cause);
@@ -186,25 +182,17 @@ impl Operator {
         match *command {
             Command::Revoke(number) => {
                 let (serial, client) = (&format!("{number:02x}"), &format!("app{number}"));
-                model
-                    .trust_log
-                    .record(Change::Revoked { serial, client })
-                    .unwrap();
+                model.trust_log.record(Change::Revoked { serial, client }).unwrap();
             }
             Command::Set(version) => {
                 model.wanted.version = version;
-                model
-                    .trust_log
-                    .record(Change::Set { variable: "VERSION" })
-                    .unwrap();
+                model.trust_log.record(Change::Set { variable: "VERSION" }).unwrap();
             }
             Command::Add(named) | Command::Remove(named) => {
                 let is_addition = matches!(command, Command::Add(_));
                 let peer_url = url(named);
-                let change = Change::Member {
-                    name: &format!("m{named}"),
-                    peer_url: is_addition.then_some(&peer_url),
-                };
+                let change =
+                    Change::Member { name: &format!("m{named}"), peer_url: is_addition.then_some(&peer_url) };
                 if model.computers[named].is_in_directory != is_addition || !model.computers[named].is_known {
                     model.trust_log.record(change).unwrap();
                 }
@@ -247,10 +235,7 @@ impl Operator {
                     .collect::<Vec<_>>()
                     .join(",");
                 let has_members = |record: &Record| {
-                    record
-                        .restore
-                        .as_ref()
-                        .is_some_and(|restore| restore.members == members)
+                    record.restore.as_ref().is_some_and(|restore| restore.members == members)
                 };
                 match previous {
                     Some(record) if record.restore.is_some() && record.is_superseded(world) => {
@@ -268,10 +253,7 @@ impl Operator {
                             members,
                             skips_hash_check: false,
                         };
-                        Record {
-                            restore: Some(restore),
-                            ..Record::default()
-                        }
+                        Record { restore: Some(restore), ..Record::default() }
                     }
                 }
             }
@@ -297,10 +279,7 @@ impl Operator {
         };
         let entries = self.model.histories.iter().flat_map(|history| &history.members);
         let goal = Goal {
-            excluded_members: entries
-                .filter(is_left_out)
-                .map(|entry| entry.label().to_owned())
-                .collect(),
+            excluded_members: entries.filter(is_left_out).map(|entry| entry.label().to_owned()).collect(),
             restarts: match command {
                 Command::Apply(restarts) => *restarts,
                 Command::Restart(_) | Command::Reboot => Restarts::All,
@@ -308,19 +287,14 @@ impl Operator {
             },
             reboots: *command == Command::Reboot,
             recovery: record.as_ref().map(|record| match &record.restore {
-                Some(restore) => Recovery::Restore {
-                    cluster_id: restore.cluster_id(),
-                },
+                Some(restore) => Recovery::Restore { cluster_id: restore.cluster_id() },
                 None => Recovery::Force,
             }),
             ..Goal::default()
         };
         let survivor = record.as_ref().and_then(|record| record.survivor.as_ref());
         let run_state = RunState {
-            survivor: world
-                .machines
-                .iter()
-                .position(|machine| Some(&machine.name) == survivor),
+            survivor: world.machines.iter().position(|machine| Some(&machine.name) == survivor),
             has_switched: record.as_ref().is_some_and(|record| record.has_switched),
             ..RunState::default()
         };
@@ -373,13 +347,9 @@ impl Operator {
                     self.model.wanted.bootstraps && intents.iter().all(is_asked),
                     "a cluster is founded blindly"
                 );
-                let mut disks = intents
-                    .iter()
-                    .filter_map(|(index, _)| self.model.computers[*index].disk.as_ref());
-                assert!(
-                    disks.all(|disk| disk.log == 0),
-                    "a cluster is founded beside data"
-                );
+                let mut disks =
+                    intents.iter().filter_map(|(index, _)| self.model.computers[*index].disk.as_ref());
+                assert!(disks.all(|disk| disk.log == 0), "a cluster is founded beside data");
                 machines.into_iter().for_each(|machine| self.start(machine));
             }
             Step::RecordBootstrap => self.model.wanted.bootstraps = false,
@@ -400,38 +370,24 @@ impl Operator {
                     "m{machine} is added unnamed"
                 );
                 let is_replica = self.model.computers[machine].role == Role::Replica;
-                let entry = self.model.new_entry(
-                    machine,
-                    if is_replica {
-                        Suffrage::Learner
-                    } else {
-                        Suffrage::Joining
-                    },
-                );
+                let entry = self
+                    .model
+                    .new_entry(machine, if is_replica { Suffrage::Learner } else { Suffrage::Joining });
                 let history = self.model.live()[0];
                 self.model.histories[history].members.push(entry);
             }
             Step::RemoveMember(ref entry) => {
                 assert!(
-                    intents
-                        .iter()
-                        .any(|(index, _)| is_named(*index) && entry.peer_urls == [url(*index)])
+                    intents.iter().any(|(index, _)| is_named(*index) && entry.peer_urls == [url(*index)])
                 );
                 let history = self.model.live()[0];
-                self.model.histories[history]
-                    .members
-                    .retain(|other| other.id != entry.id);
-                assert!(
-                    !self.model.live().is_empty(),
-                    "a removal has taken the quorum away"
-                );
+                self.model.histories[history].members.retain(|other| other.id != entry.id);
+                assert!(!self.model.live().is_empty(), "a removal has taken the quorum away");
             }
             Step::Halt(position) | Step::SetAside(position) => {
                 let machine = at(position);
-                let is_needed = self
-                    .model
-                    .membership(machine)
-                    .is_some_and(|(of, _)| self.model.live().contains(&of));
+                let is_needed =
+                    self.model.membership(machine).is_some_and(|(of, _)| self.model.live().contains(&of));
                 let is_leaving = intents.contains(&(machine, Intent::Leave));
                 assert!(
                     !is_needed || ((is_recovering || is_leaving) && matches!(step, Step::Halt(_))),
@@ -440,20 +396,13 @@ impl Operator {
                 self.check_no_quorum_is_given_up(machine, intents);
                 let live = self.model.live();
                 self.model.computers[machine].running = None;
-                assert!(
-                    is_recovering || self.model.live() == live,
-                    "{step:?} has taken the quorum away"
-                );
+                assert!(is_recovering || self.model.live() == live, "{step:?} has taken the quorum away");
                 let computer = &mut self.model.computers[machine];
                 computer.is_enabled = false;
                 if let Some(plane) = &mut computer.control_plane {
                     plane.cache = None;
                 }
-                computer.fault = if computer.fault == Fault::Frozen {
-                    Fault::None
-                } else {
-                    computer.fault
-                };
+                computer.fault = if computer.fault == Fault::Frozen { Fault::None } else { computer.fault };
                 if matches!(step, Step::SetAside(_)) {
                     (computer.disk, computer.former) = (None, None);
                 }
@@ -479,11 +428,8 @@ impl Operator {
     /// Checks that `recover` does not touch the member of `machine` while the machines that it counts on are
     /// a quorum of its cluster.
     fn check_no_quorum_is_given_up(&self, machine: usize, intents: &[(usize, Intent)]) {
-        let is_forcing = self.is_recovering
-            && self
-                .record
-                .as_ref()
-                .is_some_and(|record| record.restore.is_none());
+        let is_forcing =
+            self.is_recovering && self.record.as_ref().is_some_and(|record| record.restore.is_none());
         if let Some((history, _)) = self.model.membership(machine).filter(|_| is_forcing) {
             let is_counted = |index: usize| intents.contains(&(index, Intent::Join));
             assert!(
@@ -514,9 +460,7 @@ impl Operator {
             "a member may bootstrap again"
         );
         if computer.disk.is_some()
-            && computer
-                .installed
-                .is_some_and(|settings| settings.version != wanted.version)
+            && computer.installed.is_some_and(|settings| settings.version != wanted.version)
         {
             computer.former = computer.former.or(computer.installed);
         }
@@ -524,10 +468,8 @@ impl Operator {
     }
 
     fn start(&mut self, machine: usize) {
-        let (before, history) = (
-            self.model.live(),
-            self.model.membership(machine).map(|(history, _)| history),
-        );
+        let (before, history) =
+            (self.model.live(), self.model.membership(machine).map(|(history, _)| history));
         self.model.computers[machine].running = None;
         let may_pause = history.is_some_and(|history| self.model.voter_count(history) <= 2);
         assert!(
@@ -546,10 +488,8 @@ impl Operator {
                 .filter(|computer| computer.fault != Fault::NoLogin)
                 .filter(|computer| computer.running.is_some() && computer.is_in_directory);
             assert!(
-                others.all(|computer| computer
-                    .disk
-                    .as_ref()
-                    .is_none_or(|disk| Some(disk.history) == history)),
+                others
+                    .all(|computer| computer.disk.as_ref().is_none_or(|disk| Some(disk.history) == history)),
                 "an old member runs"
             );
         }
@@ -564,11 +504,7 @@ impl Operator {
         if let Some(plane) = &mut computer.control_plane {
             (plane.ticks, plane.is_broken) = (0, plane.is_fragile);
         }
-        computer.fault = if computer.fault == Fault::Frozen {
-            Fault::None
-        } else {
-            computer.fault
-        };
+        computer.fault = if computer.fault == Fault::Frozen { Fault::None } else { computer.fault };
     }
 
     fn force(&mut self, machine: usize, intents: &[(usize, Intent)]) {
@@ -576,10 +512,8 @@ impl Operator {
         self.record_survivor(machine);
         let model = &mut self.model;
         let is_counted = |index: usize| intents.contains(&(index, Intent::Join));
-        let (history, entry) = model
-            .membership(machine)
-            .map(|(history, entry)| (history, entry.clone()))
-            .unwrap();
+        let (history, entry) =
+            model.membership(machine).map(|(history, entry)| (history, entry.clone())).unwrap();
         let log = model.computers[machine].disk.as_ref().unwrap().log;
         if !model.is_forced(history) {
             let mut disks = (0..model.computers.len())
@@ -587,10 +521,7 @@ impl Operator {
                 .filter_map(|index| model.computers[index].disk.as_ref());
             assert!(disks.all(|disk| disk.log <= log), "another log is newer");
         }
-        let members = vec![Entry {
-            suffrage: Suffrage::Voter,
-            ..entry
-        }];
+        let members = vec![Entry { suffrage: Suffrage::Voter, ..entry }];
         model.histories.push(History {
             cluster_id: model.histories[history].cluster_id.clone(),
             members,
@@ -601,50 +532,24 @@ impl Operator {
         computer.disk.as_mut().unwrap().was_removed = false;
         (computer.running, computer.role, computer.idle_ticks) =
             (computer.installed, computer.role.max(Role::Witness), 0);
-        assert!(
-            computer
-                .running
-                .is_some_and(|settings| settings.version != BAD_VERSION)
-        );
+        assert!(computer.running.is_some_and(|settings| settings.version != BAD_VERSION));
     }
 
     fn restore(&mut self, machine: usize, intents: &[(usize, Intent)]) {
         let record = self.record.as_mut().unwrap();
         record.has_changed_data = true;
-        let cluster_id = record
-            .restore
-            .as_ref()
-            .expect("a restore was asked for")
-            .cluster_id();
-        let restored: Vec<_> = intents
-            .iter()
-            .filter(|(_, intent)| *intent == Intent::Join)
-            .map(|(index, _)| *index)
-            .collect();
-        let existing = self
-            .model
-            .histories
-            .iter()
-            .position(|earlier| earlier.cluster_id == cluster_id);
+        let cluster_id = record.restore.as_ref().expect("a restore was asked for").cluster_id();
+        let restored: Vec<_> =
+            intents.iter().filter(|(_, intent)| *intent == Intent::Join).map(|(index, _)| *index).collect();
+        let existing = self.model.histories.iter().position(|earlier| earlier.cluster_id == cluster_id);
         let history = existing.unwrap_or_else(|| self.model.begin_history(&cluster_id, restored));
         assert!(
             self.model.computers[machine].running.is_none() && self.model.histories[history].committed == 0
         );
         let mut members = self.model.histories[history].members.iter();
-        let member_id = members
-            .find(|entry| entry.peer_urls == [url(machine)])
-            .unwrap()
-            .id
-            .clone();
+        let member_id = members.find(|entry| entry.peer_urls == [url(machine)]).unwrap().id.clone();
         let computer = &mut self.model.computers[machine];
-        (computer.disk, computer.former) = (
-            Some(Disk {
-                history,
-                member_id,
-                log: 0,
-                was_removed: false,
-            }),
-            None,
-        );
+        (computer.disk, computer.former) =
+            (Some(Disk { history, member_id, log: 0, was_removed: false }), None);
     }
 }

@@ -16,17 +16,13 @@ fn with_control_planes(mut operator: Operator) -> Operator {
 }
 
 fn ready_api_servers(model: &Model) -> usize {
-    (0..model.computers.len())
-        .filter(|machine| model.has_api(*machine))
-        .count()
+    (0..model.computers.len()).filter(|machine| model.has_api(*machine)).count()
 }
 
 /// The model asserts at each tick that no control plane keeps a cache of replaced data.
 #[test]
 fn an_interrupted_command_finishes_and_a_rollout_costs_one_api_server_at_a_time() {
-    let shapes = SHAPES
-        .into_iter()
-        .filter(|roles| roles.iter().all(|role| *role == Voter));
+    let shapes = SHAPES.into_iter().filter(|roles| roles.iter().all(|role| *role == Voter));
     for (roles, (start, command)) in
         shapes.flat_map(|roles: &[Role]| tasks(roles).into_iter().map(move |task| (roles, task)))
     {
@@ -36,17 +32,11 @@ fn an_interrupted_command_finishes_and_a_rollout_costs_one_api_server_at_a_time(
         }
         let check = |model: &mut Model| {
             let is_rollout = command == APPLY && roles.len() > 2;
-            assert!(
-                !is_rollout || ready_api_servers(model) + 1 >= roles.len(),
-                "two API servers are down"
-            );
+            assert!(!is_rollout || ready_api_servers(model) + 1 >= roles.len(), "two API servers are down");
             true
         };
         for decisions in 0.. {
-            println!(
-                "{command:?} on {} nodes, interrupted after {decisions}",
-                roles.len()
-            );
+            println!("{command:?} on {} nodes, interrupted after {decisions}", roles.len());
             let (mut operator, mut left) = (with_control_planes(start.clone()), 0..decisions);
             let ending = operator.run_with(&command, |model| check(model) && left.next().is_some());
             if ending != Ending::Interrupted {
@@ -69,17 +59,7 @@ fn a_rollout_ends_at_the_first_api_server_that_does_not_come_back() {
     let Ending::Refused(cause) = operator.run(&Command::Set(2)) else {
         panic!("the rollout has gone on: {:?}", operator.steps);
     };
-    assert!(
-        cause.contains("kube-apiserver on its node has not become ready"),
-        "{cause}"
-    );
-    assert_eq!(
-        operator
-            .steps
-            .iter()
-            .filter(|step| matches!(step, Step::Start(_)))
-            .count(),
-        1
-    );
+    assert!(cause.contains("kube-apiserver on its node has not become ready"), "{cause}");
+    assert_eq!(operator.steps.iter().filter(|step| matches!(step, Step::Start(_))).count(), 1);
     assert_eq!(ready_api_servers(&operator.model), 2);
 }

@@ -44,11 +44,7 @@ pub(super) fn next(world: &World, memory: &Memory) -> Next {
         None => {
             let mut unfit = world.other_than(&convertible(world, memory));
             unfit.extend(
-                memory
-                    .failures
-                    .keys()
-                    .filter(|machine| !unfit.contains(machine))
-                    .collect::<Vec<_>>(),
+                memory.failures.keys().filter(|machine| !unfit.contains(machine)).collect::<Vec<_>>(),
             );
             Next::Stay(memory.describe(world, &unfit))
         }
@@ -72,10 +68,7 @@ fn holders(world: &World, cluster: Option<u64>) -> Vec<usize> {
 
 /// Returns the id of the etcd cluster whose data a majority has.
 fn cluster_of_majority(world: &World) -> Option<u64> {
-    let states = world
-        .machines
-        .iter()
-        .filter_map(|machine| machine.state.as_ref().ok());
+    let states = world.machines.iter().filter_map(|machine| machine.state.as_ref().ok());
     let mut clusters = states.filter_map(|state| state.cluster_of(Server::Etcd));
     clusters.find(|cluster| world.is_majority(&holders(world, Some(*cluster))))
 }
@@ -96,18 +89,16 @@ fn convertible(world: &World, memory: &Memory) -> Vec<usize> {
 /// Returns the next step that gives members the data of `cluster`, or that makes a majority with equal data.
 fn conversion(world: &World, memory: &Memory, cluster: Option<u64>) -> Option<Next> {
     let convertible = convertible(world, memory);
-    let (unused, used): (Vec<_>, Vec<_>) = convertible
-        .iter()
-        .partition(|machine| memory.logs[machine] == Log::Unused);
+    let (unused, used): (Vec<_>, Vec<_>) =
+        convertible.iter().partition(|machine| memory.logs[machine] == Log::Unused);
     let puts_back = match cluster {
         Some(_) => cluster == world.adopted_cluster(),
         None => {
             let without_kelson_writes = [unused.clone(), holders(world, world.adopted_cluster())].concat();
             // An export leaves a missing voter behind, so it needs all voters unless a conversion has begun.
             // Until then, Kelson can start again and keep that voter.
-            let is_complete = world
-                .voters_among(world.other_than(&world.matching(is_free_of_kelson)))
-                .is_empty();
+            let is_complete =
+                world.voters_among(world.other_than(&world.matching(is_free_of_kelson))).is_empty();
             let has_begun = world
                 .matching(|state| state.cluster_of(Server::Etcd).is_some())
                 .iter()
@@ -127,19 +118,12 @@ fn conversion(world: &World, memory: &Memory, cluster: Option<u64>) -> Option<Ne
     }
 
     let done = holders(world, cluster);
-    let targets: Vec<_> = convertible
-        .iter()
-        .copied()
-        .filter(|machine| !done.contains(machine))
-        .collect();
+    let targets: Vec<_> = convertible.iter().copied().filter(|machine| !done.contains(machine)).collect();
     let position = |machine: &usize| match memory.logs[machine] {
         Log::EndsAt(term, index) => Some((term, index)),
         Log::Unused | Log::Etcds => None,
     };
-    let sources = used
-        .iter()
-        .copied()
-        .filter(|machine| cluster.is_none() || done.contains(machine));
+    let sources = used.iter().copied().filter(|machine| cluster.is_none() || done.contains(machine));
     let newest = sources.clone().filter_map(|machine| position(&machine)).max();
     // Equal logs give equal ids, so they need no export.
     if newest.is_none() || targets.iter().all(|machine| position(machine) == newest) {
@@ -188,15 +172,10 @@ fn start(world: &World, memory: &Memory, cluster: u64) -> Next {
         return Next::Wait(awaited);
     }
     let unhealthy = world.other_than(&serving);
-    let has_only_exits = !unhealthy.is_empty()
-        && unhealthy
-            .iter()
-            .all(|machine| world.machines[*machine].has_exited);
+    let has_only_exits =
+        !unhealthy.is_empty() && unhealthy.iter().all(|machine| world.machines[*machine].has_exited);
     if has_only_exits && is_complete && memory.may_reject_etcd && memory.was_kelson_healthy {
-        return Next::Turn(format!(
-            "etcd is unhealthy: {}",
-            memory.describe(world, &unhealthy)
-        ));
+        return Next::Turn(format!("etcd is unhealthy: {}", memory.describe(world, &unhealthy)));
     }
     // The rollback of a failed migration only restores the etcd from before, with any alarm that it had.
     if !memory.has_turned
@@ -224,20 +203,15 @@ fn start(world: &World, memory: &Memory, cluster: u64) -> Next {
 fn stay(world: &World, memory: &Memory, cause: &str) -> Next {
     let was_tried = |step, machine: usize| memory.attempts.contains(&(step, machine));
     let is_unchanged = |machine: &usize| {
-        let is_converted = [Step::Convert, Step::ConvertFromExport]
-            .into_iter()
-            .any(|step| was_tried(step, *machine));
+        let is_converted =
+            [Step::Convert, Step::ConvertFromExport].into_iter().any(|step| was_tried(step, *machine));
         let is_waiting = was_tried(Step::Halt, *machine)
             && !is_converted
             && memory.logs.get(machine).is_none_or(|log| *log == Log::Etcds);
         let state = world.machines[*machine].state.as_ref();
         is_waiting || state.is_ok_and(|state| state.cluster_of(Server::Kelson).is_some())
     };
-    let halted = world
-        .matching(is_halted)
-        .into_iter()
-        .filter(is_unchanged)
-        .collect();
+    let halted = world.matching(is_halted).into_iter().filter(is_unchanged).collect();
     if let Some(step) = memory.step_once(Step::Switch, halted) {
         return step;
     }

@@ -4,13 +4,7 @@ use super::{Memory, Next, Step, World};
 use crate::host_migration::protocol::{Server, State};
 
 /// The steps of a migration that begins while etcd is in charge everywhere. Only the last one stops etcd.
-const BEGINNING: [Step; 5] = [
-    Step::Backup,
-    Step::Prepare,
-    Step::Shadow,
-    Step::Check,
-    Step::Switch,
-];
+const BEGINNING: [Step; 5] = [Step::Backup, Step::Prepare, Step::Shadow, Step::Check, Step::Switch];
 
 pub(super) fn next(world: &World, memory: &Memory) -> Next {
     // Until it starts Kelson somewhere, a run finds only what an earlier one has left.
@@ -38,11 +32,8 @@ pub(super) fn next(world: &World, memory: &Memory) -> Next {
     if let Some(step) = memory.step_once(Step::Compare, serving.clone()) {
         return step;
     }
-    let correct: Vec<_> = serving
-        .iter()
-        .copied()
-        .filter(|machine| !memory.wrong_hashes.contains(machine))
-        .collect();
+    let correct: Vec<_> =
+        serving.iter().copied().filter(|machine| !memory.wrong_hashes.contains(machine)).collect();
     let others = world.other_than(&correct);
     // A member that serves has a quorum, also if the other machines are unreachable.
     let has_succeeded = !serving.is_empty() && (correct == serving || world.is_majority(&correct));
@@ -61,10 +52,7 @@ fn begin(world: &World, memory: &Memory) -> Next {
         return Next::Refuse("another run changed the hosts after the plan was made".to_owned());
     }
     if !failed.is_empty() {
-        return Next::Refuse(format!(
-            "{}. etcd was not stopped",
-            memory.describe(world, &failed)
-        ));
+        return Next::Refuse(format!("{}. etcd was not stopped", memory.describe(world, &failed)));
     }
     let step = BEGINNING.into_iter().find(|step| !memory.has_tried(*step));
     Next::Do(step.expect("the switch was not tried"), world.all().collect())
@@ -91,12 +79,7 @@ fn lost_voter(world: &World, memory: &Memory) -> Option<String> {
     if world.is_adopted() || (memory.has_turned && !memory.has_tried(Step::Switch)) {
         return None;
     }
-    let lost = world.voters_among(
-        world
-            .all()
-            .filter(|index| memory.has_failed(world, *index))
-            .collect(),
-    );
+    let lost = world.voters_among(world.all().filter(|index| memory.has_failed(world, *index)).collect());
     (!lost.is_empty()).then(|| memory.describe(world, &lost))
 }
 

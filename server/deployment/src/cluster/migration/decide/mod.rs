@@ -125,9 +125,7 @@ impl Memory {
             // An outage of a cluster that has long been Kelson's is no reason to leave.
             Server::Kelson => is_unfinished || !world.is_adopted(),
             // Nor is an outage of etcd a reason to return to the settings that Kelson had.
-            Server::Etcd => world
-                .matching(|state| state.in_charge == Some(Server::Etcd))
-                .is_empty(),
+            Server::Etcd => world.matching(|state| state.in_charge == Some(Server::Etcd)).is_empty(),
         };
         Self {
             was_ready_at_start: world.is_ready_to_migrate(is_unfinished),
@@ -213,11 +211,7 @@ impl Memory {
 
     /// Returns the end of a run whose goal does not serve, for the reason `cause`.
     fn give_up(&self, cause: String) -> Next {
-        if self.may_turn {
-            Next::Turn(cause)
-        } else {
-            Next::Refuse(cause)
-        }
+        if self.may_turn { Next::Turn(cause) } else { Next::Refuse(cause) }
     }
 
     /// Whether the member of `machine` will not come to serve by itself.
@@ -231,12 +225,7 @@ impl Memory {
     /// Says why the members of `machines` do not serve correctly.
     pub(crate) fn describe(&self, world: &World, machines: &[usize]) -> String {
         let describe_one = |index: &usize| {
-            let Machine {
-                name,
-                state,
-                has_exited,
-                ..
-            } = &world.machines[*index];
+            let Machine { name, state, has_exited, .. } = &world.machines[*index];
             match (state, self.failures.get(index)) {
                 (Err(cause), _) => format!("{name} is unavailable ({cause})"),
                 (_, Some(cause)) => format!("{name}: {cause}"),
@@ -246,13 +235,7 @@ impl Memory {
                 _ if self.write_refusals.contains_key(index) => {
                     format!("{name} rejects writes ({})", self.write_refusals[index])
                 }
-                (
-                    Ok(State {
-                        mismatch: Some(mismatch),
-                        ..
-                    }),
-                    _,
-                ) => format!("{name}: {mismatch}"),
+                (Ok(State { mismatch: Some(mismatch), .. }), _) => format!("{name}: {mismatch}"),
                 _ if self.attempts.contains(&(Step::StopMismatched, *index)) => {
                     format!("{name} is stopped, because its etcd started on other data than the cluster's")
                 }
@@ -260,12 +243,7 @@ impl Memory {
                 (Ok(State { in_charge: None, .. }), _) => {
                     format!("{name} is stopped, because its data differs from that of the other members")
                 }
-                (
-                    Ok(State {
-                        status: Err(cause), ..
-                    }),
-                    _,
-                ) => format!("{name} is unhealthy ({cause})"),
+                (Ok(State { status: Err(cause), .. }), _) => format!("{name} is unhealthy ({cause})"),
                 (Ok(state), _) => format!("{name} runs {}", state.in_charge.map_or("nothing", Server::name)),
             }
         };
@@ -276,9 +254,7 @@ impl Memory {
 impl World {
     /// Returns the machines that have responded, and whose state meets `condition`.
     pub(crate) fn matching(&self, condition: impl Fn(&State) -> bool) -> Vec<usize> {
-        self.all()
-            .filter(|index| self.machines[*index].state.as_ref().is_ok_and(&condition))
-            .collect()
+        self.all().filter(|index| self.machines[*index].state.as_ref().is_ok_and(&condition)).collect()
     }
 
     fn all(&self) -> std::ops::Range<usize> {
@@ -307,17 +283,13 @@ impl World {
 
     /// Returns the cluster id in Kelson's data, which is that of the etcd cluster that it was adopted from.
     fn adopted_cluster(&self) -> Option<u64> {
-        let mut states = self
-            .machines
-            .iter()
-            .filter_map(|machine| machine.state.as_ref().ok());
+        let mut states = self.machines.iter().filter_map(|machine| machine.state.as_ref().ok());
         states.find_map(|state| state.cluster_of(Server::Kelson))
     }
 
     /// Whether etcd is in charge of every machine that has responded.
     pub(crate) fn is_etcd_in_charge(&self) -> bool {
-        self.matching(|state| state.in_charge != Some(Server::Etcd))
-            .is_empty()
+        self.matching(|state| state.in_charge != Some(Server::Etcd)).is_empty()
     }
 
     /// Whether a migration can begin. If a run `is_unfinished`, it may have ended just before it started
@@ -334,10 +306,7 @@ impl World {
 
     /// Returns the names of `machines`, separated by commas.
     pub(crate) fn names(&self, machines: &[usize]) -> String {
-        let names: Vec<_> = machines
-            .iter()
-            .map(|index| self.machines[*index].name.as_str())
-            .collect();
+        let names: Vec<_> = machines.iter().map(|index| self.machines[*index].name.as_str()).collect();
         names.join(", ")
     }
 }

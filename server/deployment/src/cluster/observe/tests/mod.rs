@@ -24,19 +24,13 @@ use crate::setup::{certs, init, revocation};
 fn new_directory() -> tempfile::TempDir {
     let scratch = tempfile::tempdir().unwrap();
     let words = [scratch.path().display().to_string(), "m1=10.0.0.1".to_owned()];
-    (init::COMMAND.run)(
-        &init::COMMAND.parse(&words, &[]).unwrap().unwrap(),
-        &mut Vec::new(),
-    )
-    .unwrap();
+    (init::COMMAND.run)(&init::COMMAND.parse(&words, &[]).unwrap().unwrap(), &mut Vec::new()).unwrap();
     scratch
 }
 
 fn read_member(root: &std::path::Path) -> anyhow::Result<DesiredMember> {
     let directory = Directory::open(root)?;
-    Ok(Layout::read(&directory, Layout::locations(&directory)?)?
-        .members
-        .remove(0))
+    Ok(Layout::read(&directory, Layout::locations(&directory)?)?.members.remove(0))
 }
 
 /// Returns the member of a new directory.
@@ -66,11 +60,7 @@ fn running(member: &DesiredMember) -> Facts {
             .iter()
             .filter_map(|path| Some((path.clone(), revocation::issue_time(member.file_at(path)?)?)))
             .collect(),
-        digests: member
-            .files
-            .iter()
-            .map(|(path, contents)| (path.clone(), sha256_hex(contents)))
-            .collect(),
+        digests: member.files.iter().map(|(path, contents)| (path.clone(), sha256_hex(contents))).collect(),
         data: Data::Of(Identity::default()),
         ..Facts::default()
     }
@@ -97,10 +87,7 @@ fn only_what_a_running_member_cannot_pick_up_is_a_reason_to_restart() {
     set(&mut member, "ETCD_AUTH_TOKEN", "jwt,priv-key=/etc/kelson/jwt.key");
     let mut facts = running(&member);
     // systemd and a drop-in of the unit add these.
-    facts
-        .unit
-        .variables
-        .insert("AWS_PROFILE".to_owned(), "1".to_owned());
+    facts.unit.variables.insert("AWS_PROFILE".to_owned(), "1".to_owned());
     facts
         .environment
         .as_mut()
@@ -122,21 +109,15 @@ fn only_what_a_running_member_cannot_pick_up_is_a_reason_to_restart() {
 fn no_secret_is_shown() {
     let mut member = member();
     let facts = running(&member);
-    for name in [
-        "AWS_SECRET_ACCESS_KEY",
-        "VAULT_TOKEN",
-        "ETCD_DISCOVERY_PASSWORD",
-        "ETCD_ENCRYPTION_KEY_COMMAND",
-    ] {
+    for name in
+        ["AWS_SECRET_ACCESS_KEY", "VAULT_TOKEN", "ETCD_DISCOVERY_PASSWORD", "ETCD_ENCRYPTION_KEY_COMMAND"]
+    {
         set(&mut member, name, "secret");
     }
     set(&mut member, "AWS_ENDPOINT_URL", "https://user:secret@host");
     let reasons = differences(&member, &facts).restart_reasons();
     assert!(
-        reasons.len() == 5
-            && reasons
-                .iter()
-                .all(|reason| reason.ends_with("(unset) -> (hidden)")),
+        reasons.len() == 5 && reasons.iter().all(|reason| reason.ends_with("(unset) -> (hidden)")),
         "{reasons:?}"
     );
 }
@@ -147,16 +128,10 @@ fn a_package_and_a_moved_directory_are_obstacles() {
     let obstacle = |member: &DesiredMember, facts: &Facts| {
         differences(member, facts).obstacle("DIR").unwrap_or_default()
     };
-    let facts = Facts {
-        binary: "/usr/bin/kelson".to_owned(),
-        binary_stamp: Some(String::new()),
-        ..running(&member)
-    };
+    let facts =
+        Facts { binary: "/usr/bin/kelson".to_owned(), binary_stamp: Some(String::new()), ..running(&member) };
     assert_eq!(obstacle(&member, &facts), "");
-    let upgrade = Differences {
-        binary: BinaryState::Absent,
-        ..differences(&member, &facts)
-    };
+    let upgrade = Differences { binary: BinaryState::Absent, ..differences(&member, &facts) };
     assert!(upgrade.obstacle("DIR").unwrap().contains("package"));
     set(&mut member, "ETCD_WAL_DIR", "/srv/wal");
     assert!(obstacle(&member, &facts).contains("ETCD_WAL_DIR"));
@@ -167,23 +142,11 @@ fn a_machine_is_foreign_only_while_it_runs_or_stores_another_member() {
     let (own, other) = (member(), member());
     let is_foreign =
         |facts: &Facts| ownership::foreign(&own, facts, &["ours".to_owned()].into(), "DIR").is_some();
-    let stopped = Facts {
-        is_running: false,
-        ..running(&other)
-    };
+    let stopped = Facts { is_running: false, ..running(&other) };
     assert!(!is_foreign(&running(&own)) && is_foreign(&running(&other)) && is_foreign(&stopped));
-    assert!(!is_foreign(&Facts {
-        data: Data::None,
-        ..stopped
-    }));
-    let data = Data::Of(Identity {
-        cluster_id: "ours".to_owned(),
-        ..Identity::default()
-    });
-    assert!(!is_foreign(&Facts {
-        data,
-        ..Facts::default()
-    }));
+    assert!(!is_foreign(&Facts { data: Data::None, ..stopped }));
+    let data = Data::Of(Identity { cluster_id: "ours".to_owned(), ..Identity::default() });
+    assert!(!is_foreign(&Facts { data, ..Facts::default() }));
     let mut sibling = own.clone();
     set(&mut sibling, "ETCD_NAME", "m2");
     assert!(is_foreign(&running(&sibling)));
@@ -200,12 +163,7 @@ fn a_member_fails_by_its_exit_or_by_missing_progress_and_never_by_the_length_of_
         let (process, usage) = (Some(process.to_owned()), usage.to_string());
         progress.observe(
             Duration::from_secs(seconds),
-            &Facts {
-                is_running: true,
-                process,
-                usage,
-                ..Facts::default()
-            },
+            &Facts { is_running: true, process, usage, ..Facts::default() },
             &health,
         );
         progress.failure()
@@ -223,14 +181,7 @@ fn a_member_fails_by_its_exit_or_by_missing_progress_and_never_by_the_length_of_
 fn a_file_of_tls_that_a_member_could_not_load_is_refused() {
     let scratch = new_directory();
     let other_key = std::fs::read(scratch.path().join("root.key")).unwrap();
-    for name in [
-        "peer.key",
-        "server.key",
-        "peer.crt",
-        "server.crt",
-        "peer-ca.crt",
-        "client-ca.crt",
-    ] {
+    for name in ["peer.key", "server.key", "peer.crt", "server.crt", "peer-ca.crt", "client-ca.crt"] {
         let path = scratch.path().join("m1").join(name);
         let sound = std::fs::read(&path).unwrap();
         std::fs::write(&path, &other_key).unwrap();
@@ -247,11 +198,7 @@ fn a_listed_peer_is_unknown_unless_the_directory_has_had_it() {
     let (own, stranger) = (read_member(scratch.path()).unwrap(), member());
     let mut facts = running(&own);
     let list = "m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380";
-    facts
-        .settings
-        .as_mut()
-        .unwrap()
-        .insert("ETCD_INITIAL_CLUSTER".to_owned(), list.to_owned());
+    facts.settings.as_mut().unwrap().insert("ETCD_INITIAL_CLUSTER".to_owned(), list.to_owned());
     let unknown = |member: &DesiredMember| {
         let directory = Directory::open(scratch.path()).unwrap();
         let known = desired::known_peers(&directory, &Layout::locations(&directory).unwrap()).unwrap();
@@ -265,20 +212,13 @@ fn a_listed_peer_is_unknown_unless_the_directory_has_had_it() {
     assert!(unknown(&stranger).is_empty());
     let removed = scratch.path().join(".removed/m2.1");
     std::fs::create_dir_all(&removed).unwrap();
-    std::fs::write(
-        removed.join("kelson.env"),
-        format!("ETCD_INITIAL_CLUSTER={list}\n"),
-    )
-    .unwrap();
+    std::fs::write(removed.join("kelson.env"), format!("ETCD_INITIAL_CLUSTER={list}\n")).unwrap();
     assert!(unknown(&own).is_empty());
 }
 
 #[test]
 fn a_log_line_shows_its_error_once() {
-    for line in [
-        r#"{"msg":"failed: denied","error":"denied"}"#,
-        r#"{"msg":"failed","error":"denied"}"#,
-    ] {
+    for line in [r#"{"msg":"failed: denied","error":"denied"}"#, r#"{"msg":"failed","error":"denied"}"#] {
         assert_eq!(health::quote_log_line(line), "\"failed: denied\"");
     }
 }
@@ -287,22 +227,14 @@ fn a_log_line_shows_its_error_once() {
 fn run_certs(root: &std::path::Path, line: &str) {
     let mut words: Vec<_> = line.split(' ').map(str::to_owned).collect();
     let verb = std::mem::replace(&mut words[0], root.display().to_string());
-    let command = certs::GROUP
-        .subcommands()
-        .iter()
-        .find(|command| command.word() == verb)
-        .unwrap();
+    let command = certs::GROUP.subcommands().iter().find(|command| command.word() == verb).unwrap();
     (command.run)(&command.parse(&words, &[]).unwrap().unwrap(), &mut Vec::new()).unwrap();
 }
 
 /// Returns a copy of the directory `root`.
 fn copy_of(root: &std::path::Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
-    let status = std::process::Command::new("cp")
-        .arg("-R")
-        .arg(root.join("."))
-        .arg(copy.path())
-        .status();
+    let status = std::process::Command::new("cp").arg("-R").arg(root.join(".")).arg(copy.path()).status();
     assert!(status.unwrap().success());
     copy
 }
@@ -322,21 +254,13 @@ fn undone_change(wanted: &DesiredMember, facts: &Facts, scope: Scope) -> Option<
 #[test]
 fn an_older_copy_is_refused_only_where_it_would_undo_a_change() {
     for (change, words, refused_scopes) in [
-        (
-            "revoke app",
-            "the revocation of app",
-            &[Scope::Everything, Scope::Certificates][..],
-        ),
+        ("revoke app", "the revocation of app", &[Scope::Everything, Scope::Certificates][..]),
         (
             "renew --tls-san=lb.example.com",
             "lb.example.com",
             &[Scope::Everything, Scope::Certificates, Scope::Address],
         ),
-        (
-            "member m2=10.0.0.2",
-            "the member m2",
-            &[Scope::Everything, Scope::Members, Scope::Address],
-        ),
+        ("member m2=10.0.0.2", "the member m2", &[Scope::Everything, Scope::Members, Scope::Address]),
         ("client other", "", &[]),
     ] {
         let current = new_directory();
@@ -345,21 +269,9 @@ fn an_older_copy_is_refused_only_where_it_would_undo_a_change() {
         run_certs(current.path(), change);
         let newer = read_member(current.path()).unwrap();
         use Scope::{Address, Binary, Certificates, DataKey, Everything, Members, Nothing};
-        for scope in [
-            Everything,
-            Nothing,
-            Binary,
-            Members,
-            Address,
-            DataKey,
-            Certificates,
-        ] {
+        for scope in [Everything, Nothing, Binary, Members, Address, DataKey, Certificates] {
             let finding = undone_change(&older, &running(&newer), scope);
-            assert_eq!(
-                finding.is_some(),
-                refused_scopes.contains(&scope),
-                "{change}: {scope:?}"
-            );
+            assert_eq!(finding.is_some(), refused_scopes.contains(&scope), "{change}: {scope:?}");
             assert!(finding.is_none_or(|finding| finding.contains(words)));
             // A machine that has missed the change refuses nothing.
             assert_eq!(undone_change(&newer, &running(&older), scope), None);
@@ -367,9 +279,7 @@ fn an_older_copy_is_refused_only_where_it_would_undo_a_change() {
     }
     let (own, with_other_key) = (member(), member());
     assert!(
-        undone_change(&own, &running(&with_other_key), Scope::DataKey)
-            .unwrap()
-            .contains("newest data key")
+        undone_change(&own, &running(&with_other_key), Scope::DataKey).unwrap().contains("newest data key")
     );
 }
 
@@ -387,10 +297,7 @@ fn an_addition_that_the_cluster_has_refused_outdates_no_copy() {
             suffrage: Suffrage::Learner,
             is_connected: false,
         };
-        let view = View {
-            members: vec![entry],
-            ..View::default()
-        };
+        let view = View { members: vec![entry], ..View::default() };
         let comparison = Comparison {
             allows_revert: false,
             wanted: &wanted,
@@ -408,11 +315,7 @@ fn lost_credentials_come_only_from_a_copy_that_has_the_newest() {
     let scratch = new_directory();
     let settings = scratch.path().join("m1/kelson.env");
     let text = std::fs::read_to_string(&settings).unwrap();
-    std::fs::write(
-        settings,
-        text + "GOOGLE_APPLICATION_CREDENTIALS=/etc/kelson/google.json\n",
-    )
-    .unwrap();
+    std::fs::write(settings, text + "GOOGLE_APPLICATION_CREDENTIALS=/etc/kelson/google.json\n").unwrap();
     std::fs::write(scratch.path().join("m1/google.json"), "{}").unwrap();
     let wanted = read_member(scratch.path()).unwrap();
     let mut facts = running(&wanted);
@@ -428,34 +331,21 @@ fn lost_credentials_come_only_from_a_copy_that_has_the_newest() {
 fn a_setting_is_protected_by_its_line_unless_the_copy_agrees_or_sets_it_too() {
     let copy = member();
     let mut facts = running(&copy);
-    facts
-        .settings
-        .as_mut()
-        .unwrap()
-        .insert("ETCD_LOG_LEVEL".to_owned(), "warn".to_owned());
+    facts.settings.as_mut().unwrap().insert("ETCD_LOG_LEVEL".to_owned(), "warn".to_owned());
     // An edit by hand is not logged, so a checkout without it takes it back.
     assert_eq!(undone_change(&copy, &facts, Scope::Everything), None);
     facts.trust_log = Log::parse(b"set ETCD_LOG_LEVEL #1\n");
-    assert!(
-        undone_change(&copy, &facts, Scope::Everything)
-            .unwrap()
-            .contains("ETCD_LOG_LEVEL")
-    );
+    assert!(undone_change(&copy, &facts, Scope::Everything).unwrap().contains("ETCD_LOG_LEVEL"));
     let (mut agreeing, mut setting) = (copy.clone(), copy);
     set(&mut agreeing, "ETCD_LOG_LEVEL", "warn");
-    setting
-        .files
-        .insert("trust.log".to_owned(), b"set ETCD_LOG_LEVEL #2\n".into());
+    setting.files.insert("trust.log".to_owned(), b"set ETCD_LOG_LEVEL #2\n".into());
     for member in [&agreeing, &setting] {
         assert_eq!(undone_change(member, &facts, Scope::Everything), None);
     }
     let delivery = differences(&setting, &facts).delivery();
     assert_eq!(
         delivery.files,
-        [(
-            "trust.log".to_owned(),
-            b"set ETCD_LOG_LEVEL #1\nset ETCD_LOG_LEVEL #2\n".to_vec()
-        )]
+        [("trust.log".to_owned(), b"set ETCD_LOG_LEVEL #1\nset ETCD_LOG_LEVEL #2\n".to_vec())]
     );
 }
 
@@ -471,11 +361,7 @@ fn a_revocation_that_misses_a_renewed_certificate_is_refused() {
     facts.trust_log = Log::default();
     run_certs(copy.path(), "revoke app");
     let revoking = read_member(copy.path()).unwrap();
-    assert!(
-        undone_change(&revoking, &facts, Scope::Everything)
-            .unwrap()
-            .contains("NOT revoked")
-    );
+    assert!(undone_change(&revoking, &facts, Scope::Everything).unwrap().contains("NOT revoked"));
     assert_eq!(undone_change(&revoking, &before_renewal, Scope::Everything), None);
     // A command that does not name the list must not deploy it and then announce a lockout.
     let deploys_list = |facts: &Facts| {
@@ -505,28 +391,16 @@ fn a_command_delivers_and_restarts_only_for_what_it_names() {
     let scratch = new_directory();
     let mut facts = running(&read_member(scratch.path()).unwrap());
     facts.settings_file.extend(b"ETCD_WAL_DIR=/srv/wal\n");
-    facts
-        .settings
-        .as_mut()
-        .unwrap()
-        .insert("ETCD_WAL_DIR".to_owned(), "/srv/wal".to_owned());
+    facts.settings.as_mut().unwrap().insert("ETCD_WAL_DIR".to_owned(), "/srv/wal".to_owned());
     facts.runs_other_binary = true;
     facts.digests.remove("peer-ca.crt");
     run_certs(scratch.path(), "renew");
     run_certs(scratch.path(), "member m2=10.0.0.2");
-    let target = target::of(
-        &read_member(scratch.path()).unwrap(),
-        &facts,
-        Scope::Members,
-        &[],
-        &Default::default(),
-    )
-    .unwrap();
+    let target =
+        target::of(&read_member(scratch.path()).unwrap(), &facts, Scope::Members, &[], &Default::default())
+            .unwrap();
     assert_eq!(target.wal_dir, "/srv/wal");
-    let differences = Differences {
-        scope: Scope::Members,
-        ..differences(&target, &facts)
-    };
+    let differences = Differences { scope: Scope::Members, ..differences(&target, &facts) };
     let delivery = differences.delivery();
     let paths: Vec<_> = delivery.files.iter().map(|(path, _)| path.as_str()).collect();
     assert_eq!(paths, ["kelson.env", "peer-ca.crt", "trust.log"]);
@@ -538,11 +412,8 @@ fn a_command_delivers_and_restarts_only_for_what_it_names() {
 fn a_shared_token_proves_nothing_once_the_directory_has_an_id() {
     let (mut own, other) = (member(), member());
     let mut facts = running(&other);
-    own.flattened
-        .insert("ETCD_INITIAL_CLUSTER_TOKEN".to_owned(), "k8s_etcd".to_owned());
-    facts
-        .flattened
-        .insert("ETCD_INITIAL_CLUSTER_TOKEN".to_owned(), "k8s_etcd".to_owned());
+    own.flattened.insert("ETCD_INITIAL_CLUSTER_TOKEN".to_owned(), "k8s_etcd".to_owned());
+    facts.flattened.insert("ETCD_INITIAL_CLUSTER_TOKEN".to_owned(), "k8s_etcd".to_owned());
     assert!(ownership::has_own_settings(&own, &facts));
     own.files.insert("cluster.id".to_owned(), b"1\n".into());
     assert!(!ownership::has_own_settings(&own, &facts));
@@ -554,22 +425,11 @@ fn a_shared_token_proves_nothing_once_the_directory_has_an_id() {
 fn a_taken_port_and_a_missing_file_are_found_before_a_start() {
     let mut member = member();
     let obstacle = |member: &DesiredMember, listener: &str| {
-        let facts = Facts {
-            listeners: Listener::parse(listener).into_iter().collect(),
-            ..Facts::default()
-        };
+        let facts = Facts { listeners: Listener::parse(listener).into_iter().collect(), ..Facts::default() };
         start::obstacle(member, &facts, "DIR").unwrap_or_default()
     };
-    for listener in [
-        "10.0.0.1:2380",
-        "0.0.0.0:2379",
-        "*:2381",
-        "[::ffff:10.0.0.1]:2379",
-    ] {
-        assert!(
-            obstacle(&member, listener).contains("another program listens"),
-            "{listener}"
-        );
+    for listener in ["10.0.0.1:2380", "0.0.0.0:2379", "*:2381", "[::ffff:10.0.0.1]:2379"] {
+        assert!(obstacle(&member, listener).contains("another program listens"), "{listener}");
     }
     for listener in ["127.0.0.1:2379", "10.0.0.1:22", "[::]:2379", "127.0.0.53%lo:53"] {
         assert_eq!(obstacle(&member, listener), "", "{listener}");
@@ -592,21 +452,14 @@ fn merge_logs(ours: &tempfile::TempDir, theirs: &tempfile::TempDir) {
 
 fn lost_changes(root: &tempfile::TempDir) -> Vec<String> {
     let contradictions = read_member(root.path()).unwrap().contradictions;
-    contradictions
-        .into_iter()
-        .map(|contradiction| contradiction.lost_change)
-        .collect()
+    contradictions.into_iter().map(|contradiction| contradiction.lost_change).collect()
 }
 
 #[test]
 fn a_change_that_a_merge_has_lost_is_found_and_regenerated() {
     for (our_change, their_change, lost_change) in [
         ("revoke one", "revoke other", "the revocation of other"),
-        (
-            "renew",
-            "renew --tls-san=lb.example.com",
-            "the server name lb.example.com",
-        ),
+        ("renew", "renew --tls-san=lb.example.com", "the server name lb.example.com"),
     ] {
         let ours = new_directory();
         run_certs(ours.path(), "client one");
@@ -649,10 +502,7 @@ fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
     let current = new_directory();
     run_certs(current.path(), "client one");
     run_certs(current.path(), "client other");
-    let (colleagues, before) = (
-        copy_of(current.path()),
-        running(&read_member(current.path()).unwrap()),
-    );
+    let (colleagues, before) = (copy_of(current.path()), running(&read_member(current.path()).unwrap()));
     run_certs(current.path(), "revoke one");
     run_certs(colleagues.path(), "revoke other");
     let delivered_paths = |facts: &Facts| {
@@ -664,10 +514,7 @@ fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
             &Default::default(),
         )
         .unwrap();
-        let differences = Differences {
-            scope: Scope::Nothing,
-            ..differences(&target, facts)
-        };
+        let differences = Differences { scope: Scope::Nothing, ..differences(&target, facts) };
         assert_eq!(differences.restart_reasons(), [""; 0]);
         differences.outdated()
     };
@@ -685,17 +532,10 @@ fn a_revocation_restarts_only_a_member_that_would_keep_the_clients_connections()
     let facts = running(&read_member(scratch.path()).unwrap());
     run_certs(scratch.path(), "revoke app");
     let member = read_member(scratch.path()).unwrap();
-    for (version, restarts) in [
-        ("0.9.0", true),
-        ("0.10.0", true),
-        ("", true),
-        ("0.11.0", false),
-        ("1.0.0", false),
-    ] {
-        let view = crate::cluster::world::View {
-            version: version.to_owned(),
-            ..Default::default()
-        };
+    for (version, restarts) in
+        [("0.9.0", true), ("0.10.0", true), ("", true), ("0.11.0", false), ("1.0.0", false)]
+    {
+        let view = crate::cluster::world::View { version: version.to_owned(), ..Default::default() };
         let differences = Differences {
             closes_revoked_clients: view.closes_revoked_clients(),
             ..differences(&member, &facts)
@@ -714,10 +554,8 @@ fn a_member_accepts_a_revoked_client_until_it_reads_a_list_with_that_client() {
     run_certs(scratch.path(), "revoke app");
     let newer = read_member(scratch.path()).unwrap();
     let accepts = |wanted: &DesiredMember, facts: &Facts| {
-        let revocations = Revocations {
-            in_directory: wanted.log().revocations(),
-            on_machines: newer.log().revocations(),
-        };
+        let revocations =
+            Revocations { in_directory: wanted.log().revocations(), on_machines: newer.log().revocations() };
         revocations.accepted_client(wanted, facts).is_some()
     };
     assert!(accepts(&newer, &running(&older)) && accepts(&older, &running(&older)));
@@ -770,40 +608,25 @@ fn foreign_certificate(days: i64) -> Vec<u8> {
 #[test]
 fn a_certificate_is_judged_by_the_clock_of_its_machine() {
     let mut member = member();
-    member
-        .files
-        .insert("server.crt".to_owned(), foreign_certificate(-100));
+    member.files.insert("server.crt".to_owned(), foreign_certificate(-100));
     let mut facts = running(&member);
     let obstacle = |member: &DesiredMember, facts: &Facts| {
         validity::obstacle_to_delivery(member, facts, "DIR").unwrap_or_default()
     };
-    member
-        .files
-        .insert("server.crt".to_owned(), foreign_certificate(-1));
+    member.files.insert("server.crt".to_owned(), foreign_certificate(-1));
     assert_eq!(obstacle(&member, &facts), "");
     // The workstation's clock is still three days ahead.
     facts.time = Some(certificate::now() - time::Duration::days(3));
     let cause = obstacle(&member, &facts);
-    assert!(
-        cause.contains("server.crt is not valid before") && cause.contains("72 hours ahead"),
-        "{cause}"
-    );
+    assert!(cause.contains("server.crt is not valid before") && cause.contains("72 hours ahead"), "{cause}");
     // The clock was corrected after the renewal.
     facts.time = None;
-    member
-        .files
-        .insert("server.crt".to_owned(), foreign_certificate(2));
+    member.files.insert("server.crt".to_owned(), foreign_certificate(2));
     assert!(obstacle(&member, &facts).contains("clock of the workstation"));
-    assert!(
-        start::obstacle(&member, &facts, "DIR")
-            .unwrap()
-            .contains("not valid before")
-    );
+    assert!(start::obstacle(&member, &facts, "DIR").unwrap().contains("not valid before"));
     // The repair replaces a certificate that is not valid yet.
     let broken = running(&member);
-    member
-        .files
-        .insert("server.crt".to_owned(), foreign_certificate(-1));
+    member.files.insert("server.crt".to_owned(), foreign_certificate(-1));
     assert_eq!(obstacle(&member, &broken), "");
 }
 
@@ -851,23 +674,7 @@ fn a_missing_file_of_the_workstation_is_named() {
     };
     assert_eq!(credentials().unwrap().lockout, None);
     std::fs::remove_file(scratch.path().join("root.key")).unwrap();
-    assert!(
-        credentials()
-            .unwrap()
-            .lockout
-            .unwrap()
-            .contains("root.key does not exist")
-    );
-    append(
-        &scratch,
-        "cluster.env",
-        "export ETCDCTL_CACERT=/none/company-ca.crt\n",
-    );
-    assert!(
-        credentials()
-            .err()
-            .unwrap()
-            .to_string()
-            .starts_with("/none/company-ca.crt does not exist")
-    );
+    assert!(credentials().unwrap().lockout.unwrap().contains("root.key does not exist"));
+    append(&scratch, "cluster.env", "export ETCDCTL_CACERT=/none/company-ca.crt\n");
+    assert!(credentials().err().unwrap().to_string().starts_with("/none/company-ca.crt does not exist"));
 }

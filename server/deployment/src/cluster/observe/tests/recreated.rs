@@ -14,31 +14,17 @@ fn a_recreated_member_keeps_only_the_files_that_another_tool_has_renewed() {
     for file in ["server.crt", "peer.crt", "peer-ca.crt", "client-ca.crt"] {
         pulled.files.insert(file.to_owned(), foreign_certificate(-100));
     }
-    assert!(
-        !Certificate::first_in(&pulled.files["peer.crt"])
-            .unwrap()
-            .is_from_kelsons_ca()
-    );
+    assert!(!Certificate::first_in(&pulled.files["peer.crt"]).unwrap().is_from_kelsons_ca());
     let mut renewed = pulled.clone();
-    renewed
-        .files
-        .insert("server.crt".to_owned(), foreign_certificate(-1));
-    pulled
-        .files
-        .insert("client-ca.crl".to_owned(), foreign_list(-100));
+    renewed.files.insert("server.crt".to_owned(), foreign_certificate(-1));
+    pulled.files.insert("client-ca.crl".to_owned(), foreign_list(-100));
     renewed.files.insert("client-ca.crl".to_owned(), foreign_list(-1));
     let kept = |wanted: &DesiredMember, installed: &DesiredMember| {
         Vec::from_iter(recreation::kept_files(wanted, &running(installed)))
     };
     assert_eq!(
         kept(&pulled, &renewed),
-        [
-            "client-ca.crl",
-            "client-ca.crt",
-            "peer-ca.crt",
-            "server.crt",
-            "server.key"
-        ]
+        ["client-ca.crl", "client-ca.crt", "peer-ca.crt", "server.crt", "server.key"]
     );
     // The machine was down while the directory's files were deployed.
     assert_eq!(kept(&renewed, &pulled), [""; 0]);
@@ -47,10 +33,9 @@ fn a_recreated_member_keeps_only_the_files_that_another_tool_has_renewed() {
     // Each file's versions are listed from the oldest to the newest.
     let (old_ca, new_ca) = (foreign_certificate(-100), foreign_certificate(-1));
     let bundles = vec![old_ca.clone(), [old_ca, new_ca.clone()].concat(), new_ca];
-    for (file, versions) in [
-        ("client-ca.crt", bundles),
-        ("client-ca.crl", vec![foreign_list(-2), foreign_list(-1)]),
-    ] {
+    for (file, versions) in
+        [("client-ca.crt", bundles), ("client-ca.crl", vec![foreign_list(-2), foreign_list(-1)])]
+    {
         let with = |contents: &[u8]| {
             let mut member = pulled.clone();
             member.files.insert(file.to_owned(), contents.to_vec());
@@ -92,9 +77,7 @@ fn a_recreated_member_gets_no_variable_that_its_unit_passes_as_a_flag() {
     assert_eq!(names, ["ETCD_INITIAL_CLUSTER_STATE"]);
     // A setting that the operator has chosen must not be dropped in silence.
     facts.unit.arguments = vec!["--data-dir=/srv/old".to_owned()];
-    facts
-        .flattened
-        .insert("ETCD_DATA_DIR".to_owned(), "/srv/old".to_owned());
+    facts.flattened.insert("ETCD_DATA_DIR".to_owned(), "/srv/old".to_owned());
     assert!(recreation::member(&wanted, &facts, &Default::default(), &Default::default()).is_err());
 }
 
@@ -108,11 +91,9 @@ fn a_recreated_member_keeps_what_is_held_unless_it_could_not_start_with_that() {
         files: ["bucket.json".to_owned()].into(),
         ..Held::default()
     };
-    for (installed, expected, gets_file) in [
-        (Some("8GiB"), Some("8GiB"), false),
-        (None, None, false),
-        (Some("much"), Some("1GiB"), true),
-    ] {
+    for (installed, expected, gets_file) in
+        [(Some("8GiB"), Some("8GiB"), false), (None, None, false), (Some("much"), Some("1GiB"), true)]
+    {
         let mut machine = member();
         installed.inspect(|quota| set(&mut machine, QUOTA, quota));
         let recreated = recreation::member(&wanted, &running(&machine), &Default::default(), &held).unwrap();

@@ -64,14 +64,7 @@ pub async fn user_add(
 ) -> Result<pb::AuthUserAddResponse, ClientError> {
     context.check_request_size(request.encoded_len())?;
     let hash = if has_password(&request) {
-        Some(
-            context
-                .shared
-                .authenticator
-                .passwords
-                .hash(context.waiter(), request.password, None)
-                .await?,
-        )
+        Some(context.shared.authenticator.passwords.hash(context.waiter(), request.password, None).await?)
     } else {
         None
     };
@@ -93,12 +86,7 @@ pub async fn user_change_password(
         hashed_password(&request.hashed_password)?
     } else {
         let current = (context.reader().auth().user(&request.name)).and_then(|user| user.hash.clone());
-        context
-            .shared
-            .authenticator
-            .passwords
-            .hash(context.waiter(), request.password, current)
-            .await?
+        context.shared.authenticator.passwords.hash(context.waiter(), request.password, current).await?
     };
     let user = request.name;
     let header = propose(context, AuthChange::UserChangePassword { user, hash }).await?;
@@ -134,10 +122,7 @@ async fn propose(
     change: AuthChange,
 ) -> Result<Option<ResponseHeader>, ClientError> {
     // `Debug` hides the hashes and the key.
-    let description: String = format!("{change:?}")
-        .chars()
-        .take(DESCRIPTION_CHARS_MAX)
-        .collect();
+    let description: String = format!("{change:?}").chars().take(DESCRIPTION_CHARS_MAX).collect();
     let (header, _) = context.propose(Command::Auth(Box::new(change))).await?;
     let by = context.actor().map(|actor| bounded(&*actor.name));
     info!(change = ascii(&description), by, "changed users or roles");

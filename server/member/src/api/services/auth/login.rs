@@ -73,11 +73,7 @@ pub async fn authenticate(
         Ok((hash, auth))
     };
     let (verified, _) = stored_hash()?;
-    if !authenticator
-        .passwords
-        .verify(context.waiter(), password, verified.clone())
-        .await?
-    {
+    if !authenticator.passwords.verify(context.waiter(), password, verified.clone()).await? {
         tracing::info!(user = bounded(&name), "invalid password");
         return Err(ClientError::AuthFailed);
     }
@@ -101,9 +97,7 @@ pub async fn authenticate(
             return Err(ClientError::Timeout);
         }
         draws += 1;
-        let change = AuthChange::SetTokenKey {
-            token_key: new_token_key()?,
-        };
+        let change = AuthChange::SetTokenKey { token_key: new_token_key()? };
         context.propose(Command::Auth(Box::new(change))).await?;
     }
 }

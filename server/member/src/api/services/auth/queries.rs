@@ -50,11 +50,7 @@ pub async fn user_get(
     check_root_unless(context, &auth, |caller| caller == request.name)?;
     Ok(pb::AuthUserGetResponse {
         header: Some(context.header_now()),
-        roles: auth
-            .user(&request.name)
-            .ok_or(ClientError::UserNotFound)?
-            .roles
-            .clone(),
+        roles: auth.user(&request.name).ok_or(ClientError::UserNotFound)?.roles.clone(),
     })
 }
 
@@ -80,16 +76,8 @@ pub async fn role_get(
     let holds_it = |caller: &str| auth.user(caller).is_some_and(|user| user.has_role(&request.role));
     check_root_unless(context, &auth, holds_it)?;
     let role = auth.role(&request.role).ok_or(ClientError::RoleNotFound)?;
-    let everything = [Permission {
-        access: Access::ReadWrite,
-        key: Vec::new(),
-        range_end: vec![0],
-    }];
-    let permissions = if request.role == ROOT {
-        &everything
-    } else {
-        role.permissions()
-    };
+    let everything = [Permission { access: Access::ReadWrite, key: Vec::new(), range_end: vec![0] }];
+    let permissions = if request.role == ROOT { &everything } else { role.permissions() };
     let message = |permission: &Permission| authpb::Permission {
         perm_type: permission.access as i32,
         key: permission.key.clone().into(),

@@ -21,9 +21,7 @@ pub async fn campaign(
     context: &Arc<ServiceContext>,
     request: CampaignRequest,
 ) -> Result<CampaignResponse, ClientError> {
-    campaign_for(context, request)
-        .await
-        .map_err(ClientError::without_code)
+    campaign_for(context, request).await.map_err(ClientError::without_code)
 }
 
 async fn campaign_for(
@@ -34,12 +32,7 @@ async fn campaign_for(
     let turn = turn::take(context, &place, Some(request.value)).await?;
     Ok(CampaignResponse {
         header: turn.entered,
-        leader: Some(LeaderKey {
-            name: request.name,
-            key: place.key,
-            rev: turn.since,
-            lease: place.lease,
-        }),
+        leader: Some(LeaderKey { name: request.name, key: place.key, rev: turn.since, lease: place.lease }),
     })
 }
 
@@ -49,9 +42,7 @@ pub async fn proclaim(
     request: ProclaimRequest,
 ) -> Result<ProclaimResponse, ClientError> {
     let leader = request.leader.ok_or(ClientError::LeaderKeyMissing)?;
-    let header = proclaim_as(context, &leader, request.value)
-        .await
-        .map_err(ClientError::without_code)?;
+    let header = proclaim_as(context, &leader, request.value).await.map_err(ClientError::without_code)?;
     Ok(ProclaimResponse { header })
 }
 
@@ -62,19 +53,13 @@ async fn proclaim_as(
 ) -> Result<Option<pb::ResponseHeader>, ClientError> {
     let put = wait_queue::put_op(leader.key.clone(), value, leader.lease);
     let done = if_still_leader(context, leader, put).await?;
-    if done.succeeded {
-        Ok(done.header)
-    } else {
-        Err(ClientError::ElectionNotLeader)
-    }
+    if done.succeeded { Ok(done.header) } else { Err(ClientError::ElectionNotLeader) }
 }
 
 /// Steps down. Fine if not the leader any more.
 pub async fn resign(context: &ServiceContext, request: ResignRequest) -> Result<ResignResponse, ClientError> {
     let leader = request.leader.ok_or(ClientError::LeaderKeyMissing)?;
-    let header = resign_as(context, &leader)
-        .await
-        .map_err(ClientError::without_code)?;
+    let header = resign_as(context, &leader).await.map_err(ClientError::without_code)?;
     Ok(ResignResponse { header })
 }
 
@@ -105,10 +90,7 @@ pub async fn leader(context: &ServiceContext, request: LeaderRequest) -> Result<
         .await
         .map_err(ClientError::without_code)?;
     match read.kvs.into_iter().next() {
-        Some(kv) => Ok(LeaderResponse {
-            header: read.header,
-            kv,
-        }),
+        Some(kv) => Ok(LeaderResponse { header: read.header, kv }),
         None => Err(ClientError::ElectionNoLeader),
     }
 }

@@ -20,22 +20,12 @@ pub async fn lock(context: &Arc<ServiceContext>, request: LockRequest) -> Result
 async fn acquire(context: &Arc<ServiceContext>, request: LockRequest) -> Result<LockResponse, ClientError> {
     let place = Place::of(context, &request.name, request.lease).await?;
     let turn = turn::take(context, &place, None).await?;
-    Ok(LockResponse {
-        header: turn.confirmed.or(turn.entered),
-        key: place.key,
-    })
+    Ok(LockResponse { header: turn.confirmed.or(turn.entered), key: place.key })
 }
 
 /// Deletes the key, whoever's it is, and succeeds if there is none: as etcd does.
 pub async fn unlock(context: &ServiceContext, request: UnlockRequest) -> Result<UnlockResponse, ClientError> {
-    let delete = pb::DeleteRangeRequest {
-        key: request.key,
-        ..Default::default()
-    };
-    let deleted = kv::delete_range(context, delete)
-        .await
-        .map_err(ClientError::without_code)?;
-    Ok(UnlockResponse {
-        header: deleted.header,
-    })
+    let delete = pb::DeleteRangeRequest { key: request.key, ..Default::default() };
+    let deleted = kv::delete_range(context, delete).await.map_err(ClientError::without_code)?;
+    Ok(UnlockResponse { header: deleted.header })
 }

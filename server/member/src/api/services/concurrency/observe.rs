@@ -79,10 +79,7 @@ impl Observer {
                 self.followed = None;
                 return Ok(());
             };
-            self.changes.push_back(LeaderResponse {
-                header: response.header,
-                kv: kv.encode_to_vec().into(),
-            });
+            self.changes.push_back(LeaderResponse { header: response.header, kv: kv.encode_to_vec().into() });
         }
         Ok(())
     }
@@ -98,10 +95,7 @@ impl Observer {
         };
         let key = wait_queue::pair(&encoded)?.key;
         self.follow_from(key, revision + 1)?;
-        Ok(Some(LeaderResponse {
-            header: read.header,
-            kv: encoded,
-        }))
+        Ok(Some(LeaderResponse { header: read.header, kv: encoded }))
     }
 
     /// Nobody led as of `revision`: the first put below the prefix makes a leader.
@@ -115,24 +109,15 @@ impl Observer {
                 continue;
             };
             self.follow_from(kv.key.clone(), kv.mod_revision + 1)?;
-            let header = response.header.map(|header| pb::ResponseHeader {
-                revision: kv.mod_revision,
-                ..header
-            });
-            return Ok(Some(LeaderResponse {
-                header,
-                kv: kv.encode_to_vec().into(),
-            }));
+            let header =
+                response.header.map(|header| pb::ResponseHeader { revision: kv.mod_revision, ..header });
+            return Ok(Some(LeaderResponse { header, kv: kv.encode_to_vec().into() }));
         }
         Ok(None)
     }
 
     fn follow_from(&mut self, key: Bytes, revision: i64) -> Result<(), ClientError> {
-        let create = pb::WatchCreateRequest {
-            key,
-            start_revision: revision,
-            ..Default::default()
-        };
+        let create = pb::WatchCreateRequest { key, start_revision: revision, ..Default::default() };
         self.followed = Some(wait_queue::watch_from(&self.context, create)?);
         Ok(())
     }

@@ -83,11 +83,7 @@ pub(super) async fn take(
             Some(waiter) => wait(waiter, since).await?,
             None => None,
         };
-        return Ok(Turn {
-            since,
-            entered: entered.header,
-            confirmed,
-        });
+        return Ok(Turn { since, entered: entered.header, confirmed });
     }
 }
 
@@ -101,9 +97,7 @@ async fn wait(mut waiter: Waiter, since: i64) -> Result<Option<pb::ResponseHeade
         // Another call has claimed the key meanwhile, and may still withdraw it. The key has its turn and
         // keeps its value, so this claim harms no later call.
         Some(own) if own.mod_revision != waiter.written => {
-            claim(context, place, created_at(&place.key, since), None)
-                .await?
-                .succeeded
+            claim(context, place, created_at(&place.key, since), None).await?.succeeded
         }
         own => own.is_some(),
     };
@@ -140,9 +134,7 @@ async fn claim(
         value: value.unwrap_or_default(),
         ..Default::default()
     };
-    let put = pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(put)),
-    };
+    let put = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
     let request = pb::TxnRequest {
         compare: vec![condition],
         success: vec![put, read_owner(place)],
@@ -154,13 +146,8 @@ async fn claim(
 /// Whether the line had an older key at `revision`, or a compaction hides that. Otherwise the call that wrote
 /// the key at that revision has no withdrawal.
 async fn may_have_waited(context: &ServiceContext, place: &Place, revision: i64) -> bool {
-    let request = pb::RangeRequest {
-        revision,
-        ..oldest(&place.prefix)
-    };
-    let owner = kv::range(context, request)
-        .await
-        .and_then(|read| first(&read.kvs));
+    let request = pb::RangeRequest { revision, ..oldest(&place.prefix) };
+    let owner = kv::range(context, request).await.and_then(|read| first(&read.kvs));
     !owner.is_ok_and(|owner| owner.is_some_and(|owner| owner.key == place.key))
 }
 

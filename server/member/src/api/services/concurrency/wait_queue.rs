@@ -33,10 +33,7 @@ impl Place {
     /// The place of `lease` in the line `name`; without a lease, one is granted.
     pub(crate) async fn of(context: &ServiceContext, name: &[u8], lease: i64) -> Result<Self, ClientError> {
         let lease = if lease == 0 {
-            let request = pb::LeaseGrantRequest {
-                id: 0,
-                ttl: SESSION_TTL_SECONDS,
-            };
+            let request = pb::LeaseGrantRequest { id: 0, ttl: SESSION_TTL_SECONDS };
             lease::grant(context, request).await?.id
         } else {
             lease
@@ -44,11 +41,7 @@ impl Place {
         let prefix = prefix_of(name);
         let mut key = BytesMut::from(&prefix[..]);
         key.put_slice(hexadecimal(lease).as_bytes());
-        Ok(Self {
-            prefix,
-            key: key.freeze(),
-            lease,
-        })
+        Ok(Self { prefix, key: key.freeze(), lease })
     }
 
     /// Writes the key.
@@ -103,28 +96,21 @@ pub(super) fn put_op(key: Bytes, value: Bytes, lease: i64) -> pb::RequestOp {
 }
 
 pub(super) fn range_op(range: pb::RangeRequest) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestRange(range)),
-    }
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }
 }
 
 pub(super) fn delete_op(key: Bytes) -> pb::RequestOp {
     pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestDeleteRange(
-            pb::DeleteRangeRequest {
-                key,
-                ..Default::default()
-            },
-        )),
+        request: Some(pb::request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
+            key,
+            ..Default::default()
+        })),
     }
 }
 
 /// Reads one key.
 pub(super) fn single(key: &Bytes) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
 /// Reads the oldest key below `prefix`.

@@ -14,11 +14,7 @@ pub async fn compact(
     context: &ServiceContext,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, ClientError> {
-    let proposed = context
-        .propose(Command::Compact {
-            revision: request.revision,
-        })
-        .await;
+    let proposed = context.propose(Command::Compact { revision: request.revision }).await;
     // A compaction that is refused because its revision is compacted already waits for that one, as in etcd.
     let must_wait = request.physical && matches!(proposed, Ok(_) | Err(ClientError::Compacted));
     if must_wait && !context.node.finish_compaction().await {

@@ -95,11 +95,7 @@ fn nesting(wire: &Bytes) -> Option<usize> {
         let (field, wire_type) = decode_key(message).ok()?;
         let content = take_field(message, wire_type)?;
         let in_txn = open.len() % 2 == 1;
-        let nests = if in_txn {
-            TXN_BRANCHES.contains(&field)
-        } else {
-            field == OP_TXN
-        };
+        let nests = if in_txn { TXN_BRANCHES.contains(&field) } else { field == OP_TXN };
         if nests && let Some(content) = content {
             deepest = deepest.max(open.len());
             open.push(content);
@@ -170,10 +166,7 @@ mod tests {
     fn every_depth_either_decodes_or_has_too_many_operations() {
         for levels in 45..60 {
             let decoded = decode(&nested(levels));
-            assert!(
-                matches!(decoded, Ok(_) | Err(ClientError::TooManyOps)),
-                "{levels} levels: {decoded:?}"
-            );
+            assert!(matches!(decoded, Ok(_) | Err(ClientError::TooManyOps)), "{levels} levels: {decoded:?}");
         }
     }
 
@@ -184,11 +177,7 @@ mod tests {
             let counted = count_operations(&nested(levels), max_ops);
             assert_eq!(counted, converted.ok().map(|_| levels - 1));
         }
-        for (start, item) in [
-            (&b""[..], b"\x0a\0"),
-            (b"\x7b\x7c", b"\x12\0"),
-            (b"\x78\x01", b"\x1a\0"),
-        ] {
+        for (start, item) in [(&b""[..], b"\x0a\0"), (b"\x7b\x7c", b"\x12\0"), (b"\x78\x01", b"\x1a\0")] {
             let count = |items| count_operations(&[start, &item.repeat(items)].concat().into(), 128);
             assert_eq!([128, 129].map(count), [Some(128), None]);
         }

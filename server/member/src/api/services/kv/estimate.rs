@@ -84,9 +84,5 @@ fn returns_whole_span(range: &Range) -> bool {
 }
 
 fn span_bytes(view: &ReadView, key: &Bytes, range_end: &Bytes) -> u64 {
-    view.record_bytes(&Range {
-        key: key.clone(),
-        range_end: range_end.clone(),
-        ..Range::default()
-    })
+    view.record_bytes(&Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() })
 }

@@ -68,10 +68,7 @@ pub(super) struct Reads {
 impl Reads {
     /// `measured` must be in operation order.
     pub(crate) fn new(measured: Vec<Measured>) -> Self {
-        Self {
-            measured: measured.into_iter().peekable(),
-            operation: 0,
-        }
+        Self { measured: measured.into_iter().peekable(), operation: 0 }
     }
 
     /// Returns the read of the next operation, if it has a deferred one.
@@ -93,11 +90,7 @@ impl Outline for pb::RangeResponse {
         let Some(read) = reads.take() else {
             return vec![Part::of(&self)];
         };
-        let tail = Self {
-            more: read.size.more,
-            count: read.size.count.cast_signed(),
-            ..Self::default()
-        };
+        let tail = Self { more: read.size.more, count: read.size.count.cast_signed(), ..Self::default() };
         vec![Part::of(&self), Part::Records(RANGE_KVS, read), Part::of(&tail)]
     }
 }

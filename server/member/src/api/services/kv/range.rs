@@ -98,10 +98,7 @@ async fn stream_range(
     range: Range,
 ) -> Result<Reply<pb::RangeResponse>, ClientError> {
     let (revision, query) = read(context, &range, |_, _| false, ReadView::pinned_query).await?;
-    let outline = pb::RangeResponse {
-        header: Some(context.header_at(revision)),
-        ..Default::default()
-    };
+    let outline = pb::RangeResponse { header: Some(context.header_at(revision)), ..Default::default() };
     reply::stream_read(context, outline, vec![(0, query)]).await
 }
 

@@ -86,17 +86,12 @@ pub(crate) async fn open_range_stream(
     let sort_entries = if query.is_sorted() { SORT_ENTRIES_MIN } else { 0 };
     let limits = SortLimits::new(sort_entries, context.budget.scratch_bytes());
     let needed = memory_bytes(&size, reduced_bytes);
-    let mut reservation = context
-        .reserve(needed + sort_entries * SortLimits::ENTRY_BYTES)
-        .await?;
+    let mut reservation = context.reserve(needed + sort_entries * SortLimits::ENTRY_BYTES).await?;
     let is_full_size = reservation.try_add_spare(memory_bytes(&size, full_bytes) - needed);
     let chunks = Chunks {
         context,
         revision,
-        read_at: u64::try_from(range.revision)
-            .ok()
-            .filter(|named| *named > 0)
-            .unwrap_or(revision),
+        read_at: u64::try_from(range.revision).ok().filter(|named| *named > 0).unwrap_or(revision),
         size,
         windows: Windows::new(&query, size, limits),
         window: Vec::new().into_iter(),
@@ -116,9 +111,7 @@ pub(crate) async fn open_range_stream(
 /// Returns the most memory that a stream of `size` holds with chunks of up to `chunk_bytes`.
 fn memory_bytes(size: &RangeSize, chunk_bytes: usize) -> usize {
     let chunk_bytes = chunk_bytes.max(size.largest_record);
-    let in_flight = chunk_bytes
-        .saturating_mul(CHUNKS_IN_FLIGHT)
-        .saturating_add(SEND_BUFFER_BYTES);
+    let in_flight = chunk_bytes.saturating_mul(CHUNKS_IN_FLIGHT).saturating_add(SEND_BUFFER_BYTES);
     windows::memory_bytes(size, chunk_bytes) + windows::memory_bytes(size, in_flight)
 }
 
@@ -148,25 +141,16 @@ impl Chunks {
         }
         if self.window.as_slice().is_empty() {
             self.window = Vec::new().into_iter();
-            self.window = self
-                .windows
-                .next(&self.context, self.chunk_bytes_max)
-                .await?
-                .into_iter();
+            self.window = self.windows.next(&self.context, self.chunk_bytes_max).await?.into_iter();
         }
-        let mut chunk = pb::RangeResponse {
-            kvs: self.next_of_window(),
-            ..Default::default()
-        };
+        let mut chunk = pb::RangeResponse { kvs: self.next_of_window(), ..Default::default() };
         self.adapt(&chunk.kvs);
         if self.is_finished() {
             chunk.header = Some(self.context.header_at(self.revision));
             chunk.more = self.size.more;
             chunk.count = self.size.count.cast_signed();
         }
-        Ok(pb::RangeStreamResponse {
-            range_response: Some(chunk),
-        })
+        Ok(pb::RangeStreamResponse { range_response: Some(chunk) })
     }
 
     /// Records for a chunk: at least one, if there is one.

@@ -46,11 +46,7 @@ fn reads_of(branch: &[TxnOp]) -> impl Iterator<Item = &Range> {
 }
 
 fn compared_range(compare: &Compare) -> Range {
-    Range {
-        key: compare.key.clone(),
-        range_end: compare.range_end.clone(),
-        ..Range::default()
-    }
+    Range { key: compare.key.clone(), range_end: compare.range_end.clone(), ..Range::default() }
 }
 
 #[cfg(test)]
@@ -61,31 +57,13 @@ mod tests {
     fn only_ranges_stay_out_of_the_log() {
         use pb::request_op::Request;
         let range = |serializable| pb::RequestOp {
-            request: Some(Request::RequestRange(pb::RangeRequest {
-                serializable,
-                ..Default::default()
-            })),
+            request: Some(Request::RequestRange(pb::RangeRequest { serializable, ..Default::default() })),
         };
-        let txn = |success, failure| pb::TxnRequest {
-            compare: Vec::new(),
-            success,
-            failure,
-        };
-        let nested = pb::RequestOp {
-            request: Some(Request::RequestTxn(pb::TxnRequest::default())),
-        };
+        let txn = |success, failure| pb::TxnRequest { compare: Vec::new(), success, failure };
+        let nested = pb::RequestOp { request: Some(Request::RequestTxn(pb::TxnRequest::default())) };
         assert_eq!(ReadPath::of(&txn(vec![], vec![])), ReadPath::Local);
-        assert_eq!(
-            ReadPath::of(&txn(vec![range(true)], vec![range(true)])),
-            ReadPath::Local
-        );
-        assert_eq!(
-            ReadPath::of(&txn(vec![range(true)], vec![range(false)])),
-            ReadPath::ReadIndex
-        );
-        assert_eq!(
-            ReadPath::of(&txn(vec![range(false)], vec![nested])),
-            ReadPath::Log
-        );
+        assert_eq!(ReadPath::of(&txn(vec![range(true)], vec![range(true)])), ReadPath::Local);
+        assert_eq!(ReadPath::of(&txn(vec![range(true)], vec![range(false)])), ReadPath::ReadIndex);
+        assert_eq!(ReadPath::of(&txn(vec![range(false)], vec![nested])), ReadPath::Log);
     }
 }

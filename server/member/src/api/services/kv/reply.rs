@@ -53,8 +53,5 @@ pub(super) async fn stream_read<M: Outline>(
 ) -> Result<Reply<M>, ClientError> {
     let plan = Plan::new(context, outline, reads).await?;
     let mut reservation = context.reserve(plan.memory_bytes()).await?;
-    Ok(Reply::Streamed(
-        plan.start(context, &mut reservation),
-        reservation,
-    ))
+    Ok(Reply::Streamed(plan.start(context, &mut reservation), reservation))
 }

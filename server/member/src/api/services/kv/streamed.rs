@@ -67,12 +67,7 @@ impl Plan {
                 Some((size, loaded)) => (size, Some(loaded)),
                 None => (windows::measure(context, &query).await?, None),
             };
-            measured.push(Measured {
-                operation,
-                query,
-                size,
-                loaded,
-            });
+            measured.push(Measured { operation, query, size, loaded });
         }
         let parts = outline.lay_out(&mut Reads::new(measured));
         let length = length_of(&parts);
@@ -143,10 +138,7 @@ impl Plan {
         let chunks = futures::stream::try_unfold(writer, |mut writer| async move {
             Ok(writer.next_chunk().await?.map(|chunk| (chunk, writer)))
         });
-        LongReply {
-            length: self.length,
-            pieces: chunks.boxed(),
-        }
+        LongReply { length: self.length, pieces: chunks.boxed() }
     }
 
     /// Returns the size of the largest record, in bytes.
@@ -226,12 +218,7 @@ impl Writer {
         }
         self.field_memory = None;
         match self.parts.next() {
-            Some(Part::Records(
-                number,
-                Measured {
-                    loaded: Some(loaded), ..
-                },
-            )) => {
+            Some(Part::Records(number, Measured { loaded: Some(loaded), .. })) => {
                 self.field = RepeatedField::new(number, loaded.records);
                 self.field_memory = Some(loaded.memory);
             }

@@ -54,12 +54,7 @@ pub(super) async fn load_sorted(
     context: &ServiceContext,
     query: &RangeQuery,
 ) -> Result<Option<(RangeSize, Loaded)>, ClientError> {
-    let reserve = |bytes| {
-        Some((
-            bytes,
-            (context.window()?, context.budget.try_reserve_spare(bytes)?),
-        ))
-    };
+    let reserve = |bytes| Some((bytes, (context.window()?, context.budget.try_reserve_spare(bytes)?)));
     let Some((mut allowance, memory)) = query.value_sort_bytes().and_then(reserve) else {
         return Ok(None);
     };
@@ -78,11 +73,7 @@ pub(super) async fn load_sorted(
 pub(super) async fn measure(context: &ServiceContext, query: &RangeQuery) -> Result<RangeSize, ClientError> {
     let (measured, scratch_bytes) = (query.clone(), context.budget.scratch_bytes());
     let read = move || measured.measure(scratch_bytes);
-    if scans_few_keys(query) {
-        context.short_read(read).await
-    } else {
-        long_read(context, query, read).await
-    }
+    if scans_few_keys(query) { context.short_read(read).await } else { long_read(context, query, read).await }
 }
 
 /// Returns the most memory that reading a result of `size` in windows of `window_bytes` holds, in bytes.
@@ -116,10 +107,7 @@ async fn long_read<T: Send + 'static>(
 /// take the result for a complete response.
 pub(super) fn differs_from_measurement() -> ClientError {
     tracing::error!("a streamed response differs from its measured length");
-    ClientError::other(
-        Code::Internal,
-        "etcdserver: response differs from its measured length",
-    )
+    ClientError::other(Code::Internal, "etcdserver: response differs from its measured length")
 }
 
 /// The part of a range's result that has not been read yet.
@@ -165,11 +153,7 @@ impl Window {
         limits: SortLimits,
         memory: Option<WindowMemory>,
     ) -> Result<Self, ReadError> {
-        Ok(Self {
-            records: cursor.next_batch(bytes, limits)?,
-            cursor,
-            memory,
-        })
+        Ok(Self { records: cursor.next_batch(bytes, limits)?, cursor, memory })
     }
 }
 
@@ -237,18 +221,9 @@ impl Windows {
         } else {
             total_bytes.min(LARGE_WINDOW_BYTES)
         };
-        let memory = (large_bytes > window_bytes)
-            .then(|| self.reserve(context, large_bytes))
-            .flatten();
-        let bytes = if memory.is_some() {
-            large_bytes
-        } else {
-            window_bytes
-        };
-        long_read(context, &query, move || {
-            Window::read(cursor, bytes, limits, memory)
-        })
-        .await
+        let memory = (large_bytes > window_bytes).then(|| self.reserve(context, large_bytes)).flatten();
+        let bytes = if memory.is_some() { large_bytes } else { window_bytes };
+        long_read(context, &query, move || Window::read(cursor, bytes, limits, memory)).await
     }
 
     /// Starts reading the window at `cursor` in the background, but only if that takes no memory or thread
@@ -278,9 +253,6 @@ impl Windows {
             Some(current) => current.permit.clone(),
             None => Arc::new(context.window()?),
         };
-        Some(WindowMemory {
-            permit,
-            _reservation: context.budget.try_reserve_spare(bytes)?,
-        })
+        Some(WindowMemory { permit, _reservation: context.budget.try_reserve_spare(bytes)? })
     }
 }

@@ -28,9 +28,7 @@ use crate::rpc::response_budget::Reservation;
 /// Apply reads up to 16 KiB for a response, which covers most single objects. Deferring such a small read
 /// would cost more than it saves, because it holds a snapshot of the index, and later writes must then copy
 /// nodes.
-const READS: ResponseReads = ResponseReads::Defer {
-    inline_bytes: 16 * 1024,
-};
+const READS: ResponseReads = ResponseReads::Defer { inline_bytes: 16 * 1024 };
 
 /// The response message of a write.
 pub(super) trait WriteResponse: Outline {
@@ -102,9 +100,9 @@ pub(super) async fn budgeted<M: WriteResponse>(
         }
     }
     match context.propose_with(command, READS).await? {
-        (header, Applied::Deferred(deferred)) => Box::pin(respond(context, header, *deferred, admitted))
-            .await
-            .map_err(after_apply),
+        (header, Applied::Deferred(deferred)) => {
+            Box::pin(respond(context, header, *deferred, admitted)).await.map_err(after_apply)
+        }
         (header, applied) => {
             let message = M::of(header, applied)?;
             let reservation = context.budget.charge(message.encoded_len());
@@ -147,11 +145,7 @@ async fn read_within(
     let keys: u64 = deferred.reads.iter().map(|(_, query)| query.keys()).sum();
     let deferred = deferred.clone();
     let read = move || deferred.read_within(bytes_max);
-    if keys <= INLINE_KEYS_MAX {
-        context.short_read(read).await
-    } else {
-        context.long_read(read).await
-    }
+    if keys <= INLINE_KEYS_MAX { context.short_read(read).await } else { context.long_read(read).await }
 }
 
 /// Converts a failure to produce the response to an applied write. Clients take Compacted and

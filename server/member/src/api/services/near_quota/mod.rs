@@ -86,11 +86,7 @@ fn measure(reader: &StoreReader) -> Database {
 
 /// Whether this member leads, and no CORRUPT alarm would refuse a compaction.
 fn may_compact(context: &ServiceContext) -> bool {
-    let is_corrupt = context
-        .reader()
-        .alarms()
-        .iter()
-        .any(|(_, kind)| *kind == AlarmKind::Corrupt);
+    let is_corrupt = context.reader().alarms().iter().any(|(_, kind)| *kind == AlarmKind::Corrupt);
     context.node.status().is_leader() && !is_corrupt
 }
 
@@ -98,9 +94,7 @@ fn may_compact(context: &ServiceContext) -> bool {
 async fn compact(context: &ServiceContext, decision: ClusterDecision, revision: u64) -> bool {
     let reader = context.reader();
     let in_use_bytes = reader.projected_in_use();
-    let command = Command::Compact {
-        revision: revision.cast_signed(),
-    };
+    let command = Command::Compact { revision: revision.cast_signed() };
     let error = match context.node.propose(command).await.map(|outcome| outcome.result) {
         Ok(Ok(_)) => {
             let cause = if decision.history_fills_quota {

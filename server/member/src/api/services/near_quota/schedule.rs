@@ -35,11 +35,7 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Records that the store is at `revision`.
     pub(super) fn sample(&mut self, revision: u64, now: Instant) {
-        if self
-            .samples
-            .back()
-            .is_none_or(|(at, _)| now - *at >= SAMPLE_EVERY)
-        {
+        if self.samples.back().is_none_or(|(at, _)| now - *at >= SAMPLE_EVERY) {
             self.samples.push_back((now, revision));
         }
         while self.samples.get(1).is_some_and(|(at, _)| now - *at >= KEPT_FOR) {
@@ -60,11 +56,7 @@ impl Schedule {
         let &(_, old_enough) = self.samples.front().filter(|(at, _)| now - *at >= KEPT_FOR)?;
         let halfway = (database.compacted + database.revision).div_ceil(2);
         // Mutant: the newest history is discarded too.
-        let target = if mutant!("compact-recent-history") {
-            halfway
-        } else {
-            halfway.min(old_enough)
-        };
+        let target = if mutant!("compact-recent-history") { halfway } else { halfway.min(old_enough) };
         (target > database.compacted).then_some(target)
     }
 }
@@ -74,11 +66,7 @@ mod tests {
     use super::*;
 
     fn database() -> Database {
-        Database {
-            revision: 1000,
-            compacted: 0,
-            is_deleting: false,
-        }
+        Database { revision: 1000, compacted: 0, is_deleting: false }
     }
 
     /// Returns the target for a database that has not been written for a while.
@@ -91,13 +79,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_steps_end_at_the_newest_revision_and_each_waits_for_the_last() {
         let mut full = database();
-        assert_eq!(
-            target(&Database {
-                is_deleting: true,
-                ..full.clone()
-            }),
-            None
-        );
+        assert_eq!(target(&Database { is_deleting: true, ..full.clone() }), None);
         let mut steps = Vec::new();
         while let Some(revision) = target(&full) {
             full.compacted = revision;

@@ -69,12 +69,8 @@ pub(super) fn exceeded<'request>(
             && sizes.prefix_bytes(limit.prefix) + growth.bytes > limit.bytes
     };
     let may_be_over = match write {
-        Write::Put(put) => rules
-            .limits_of(&put.key)
-            .any(|limit| is_over(&limit, &growth_of(put, None))),
-        Write::Txn(txn) => of_txn(rules, txn, &|_| None)
-            .iter()
-            .any(|(limit, growth)| is_over(limit, growth)),
+        Write::Put(put) => rules.limits_of(&put.key).any(|limit| is_over(&limit, &growth_of(put, None))),
+        Write::Txn(txn) => of_txn(rules, txn, &|_| None).iter().any(|(limit, growth)| is_over(limit, growth)),
     };
     if !may_be_over {
         return None;
@@ -84,9 +80,8 @@ pub(super) fn exceeded<'request>(
         Write::Put(put) => of_put(rules, put, &value_bytes),
         Write::Txn(txn) => of_txn(rules, txn, &value_bytes),
     };
-    let mut refusing = growths
-        .into_iter()
-        .filter(|(limit, growth)| growth.must_fit && is_over(limit, growth));
+    let mut refusing =
+        growths.into_iter().filter(|(limit, growth)| growth.must_fit && is_over(limit, growth));
     refusing.next().map(|(limit, growth)| (limit, growth.bytes))
 }
 
@@ -96,17 +91,11 @@ fn growth_of(put: &Put, old_bytes: Option<u64>) -> Growth {
     match old_bytes {
         // Such a put fails by itself if the key does not exist.
         _ if put.ignore_value => Growth::default(),
-        None => Growth {
-            bytes: put.key.len() as u64 + new_bytes + RECORD_OVERHEAD_BYTES,
-            must_fit: true,
-        },
+        None => Growth { bytes: put.key.len() as u64 + new_bytes + RECORD_OVERHEAD_BYTES, must_fit: true },
         Some(old_bytes) => {
             let bytes = new_bytes.saturating_sub(old_bytes);
             // Mutant: a full prefix refuses every update.
-            Growth {
-                bytes,
-                must_fit: bytes > UPDATE_GROWTH_BYTES_MAX || mutant!("quota-refuses-updates"),
-            }
+            Growth { bytes, must_fit: bytes > UPDATE_GROWTH_BYTES_MAX || mutant!("quota-refuses-updates") }
         }
     }
 }
@@ -119,10 +108,7 @@ fn of_put<'request>(
     put: &'request Put,
     value_bytes: ValueBytes<'_>,
 ) -> Growths<'request> {
-    rules
-        .limits_of(&put.key)
-        .map(|limit| (limit, growth_of(put, value_bytes(&put.key))))
-        .collect()
+    rules.limits_of(&put.key).map(|limit| (limit, growth_of(put, value_bytes(&put.key)))).collect()
 }
 
 /// Only one branch runs, so each prefix counts the branch that adds more to it.
@@ -132,11 +118,7 @@ fn of_txn<'request>(
     value_bytes: ValueBytes<'_>,
 ) -> Growths<'request> {
     let mut growths = of_branch(rules, &txn.success, value_bytes);
-    merge(
-        &mut growths,
-        of_branch(rules, &txn.failure, value_bytes),
-        u64::max,
-    );
+    merge(&mut growths, of_branch(rules, &txn.failure, value_bytes), u64::max);
     growths
 }
 
@@ -184,11 +166,7 @@ mod tests {
         }
 
         fn prefix_bytes(&self, prefix: &[u8]) -> u64 {
-            if b"/t/a/old".starts_with(prefix) {
-                self.0
-            } else {
-                0
-            }
+            if b"/t/a/old".starts_with(prefix) { self.0 } else { 0 }
         }
 
         fn value_bytes(&self, key: &[u8]) -> Option<u64> {
@@ -197,19 +175,11 @@ mod tests {
     }
 
     fn put(key: &'static str, value_bytes: usize) -> TxnOp {
-        TxnOp::Put(Put {
-            key: key.into(),
-            value: vec![0; value_bytes].into(),
-            ..Put::default()
-        })
+        TxnOp::Put(Put { key: key.into(), value: vec![0; value_bytes].into(), ..Put::default() })
     }
 
     fn txn(success: Vec<TxnOp>, failure: Vec<TxnOp>) -> TxnOp {
-        TxnOp::Txn(Txn {
-            success,
-            failure,
-            ..Txn::default()
-        })
+        TxnOp::Txn(Txn { success, failure, ..Txn::default() })
     }
 
     /// Whether `op` is refused if each child of `/t/` may have 10,000 bytes, and `/t/a/` has `used` bytes.
@@ -234,25 +204,15 @@ mod tests {
     #[test]
     fn a_full_prefix_takes_updates_that_grow_by_at_most_4_kib() {
         for value_bytes in [0, 50_000, 50_000 + 4096] {
-            assert!(
-                !is_refused(50_000, &put("/t/a/old", value_bytes)),
-                "{value_bytes}"
-            );
+            assert!(!is_refused(50_000, &put("/t/a/old", value_bytes)), "{value_bytes}");
             assert!(!is_refused(
                 50_000,
                 &txn(vec![put("/t/a/old", value_bytes), put("/t/b/new", 1)], vec![])
             ));
         }
         assert!(is_refused(50_000, &put("/t/a/old", 50_000 + 4097)));
-        assert!(
-            !is_refused(1000, &put("/t/a/old", 10_000)),
-            "it fits once the old value is gone"
-        );
-        let keeps_value = Put {
-            key: "/t/a/missing".into(),
-            ignore_value: true,
-            ..Put::default()
-        };
+        assert!(!is_refused(1000, &put("/t/a/old", 10_000)), "it fits once the old value is gone");
+        let keeps_value = Put { key: "/t/a/missing".into(), ignore_value: true, ..Put::default() };
         assert!(!is_refused(50_000, &TxnOp::Put(keeps_value)));
     }
 
@@ -261,14 +221,8 @@ mod tests {
         let (one, other) = (|| put("/t/b/1", 6000), || put("/t/b/2", 6000));
         assert!(!is_refused(0, &txn(vec![one()], vec![other()])));
         assert!(is_refused(0, &txn(vec![], vec![one(), other()])));
-        assert!(is_refused(
-            0,
-            &txn(vec![one(), txn(vec![], vec![other()])], vec![])
-        ));
-        let delete = TxnOp::DeleteRange(DeleteRange {
-            key: "/t/a/old".into(),
-            ..DeleteRange::default()
-        });
+        assert!(is_refused(0, &txn(vec![one(), txn(vec![], vec![other()])], vec![])));
+        let delete = TxnOp::DeleteRange(DeleteRange { key: "/t/a/old".into(), ..DeleteRange::default() });
         assert!(!is_refused(50_000, &txn(vec![delete.clone()], vec![])));
         assert!(is_refused(50_000, &txn(vec![delete, put("/t/a/new", 1)], vec![])));
     }

@@ -69,11 +69,7 @@ impl PrefixUsage {
 impl PrefixQuotas {
     pub(crate) fn new(rules: PrefixRules) -> Self {
         let refusal_counts = rules.all().iter().map(|_| AtomicU64::new(0)).collect();
-        Self {
-            rules,
-            refusal_counts,
-            recent: Mutex::default(),
-        }
+        Self { rules, refusal_counts, recent: Mutex::default() }
     }
 
     /// Returns the number of writes that the rule at position `rule` has refused.
@@ -136,30 +132,18 @@ impl PrefixQuotas {
             }
         }
         let refusals = self.recent.lock().refusals.clone();
-        for refusal in refusals
-            .into_iter()
-            .filter(|refusal| refusal.at.elapsed() < REFUSAL_MEMORY)
-        {
+        for refusal in refusals.into_iter().filter(|refusal| refusal.at.elapsed() < REFUSAL_MEMORY) {
             prefixes.insert((refusal.rule, refusal.prefix), refusal.growth_bytes);
         }
         let measure = |((rule, prefix), refused_bytes): ((usize, Vec<u8>), u64)| {
             let limit_bytes = self.rules.limit_of(rule, &prefix)?.bytes;
             let bytes = reader.prefix_bytes(&prefix);
             let is_full = bytes + refused_bytes.max(1) > limit_bytes;
-            Some(PrefixUsage {
-                rule,
-                prefix,
-                bytes,
-                limit_bytes,
-                is_full,
-            })
+            Some(PrefixUsage { rule, prefix, bytes, limit_bytes, is_full })
         };
         let mut usage: Vec<_> = prefixes.into_iter().filter_map(measure).collect();
         usage.sort_by(|one, other| {
-            other
-                .is_full
-                .cmp(&one.is_full)
-                .then(other.share().total_cmp(&one.share()))
+            other.is_full.cmp(&one.is_full).then(other.share().total_cmp(&one.share()))
         });
         usage
     }

@@ -254,8 +254,7 @@ impl Machine {
     pub(super) fn collect(&mut self, now: Instant, span: Span, records: Vec<Bytes>) {
         self.proofs.pass(span.timeline, span.from);
         self.proofs.pass(span.timeline, span.to);
-        self.queue
-            .push(&self.rules, now, span, records, &mut self.actions);
+        self.queue.push(&self.rules, now, span, records, &mut self.actions);
     }
 
     /// Returns the memory of the queued segments, in bytes.
@@ -271,13 +270,7 @@ impl Machine {
     /// Begins a graceful shutdown.
     pub(super) fn stop(&mut self, now: Instant, is_alone: bool) {
         assert!(self.stop.is_none(), "it stops once");
-        self.stop = Some(Stop {
-            began: now,
-            progressed: now,
-            has_failed: false,
-            seals: 0,
-            is_alone,
-        });
+        self.stop = Some(Stop { began: now, progressed: now, has_failed: false, seals: 0, is_alone });
         if let Course::Following(survey) = &mut self.course {
             survey.hurry(now, is_alone, &mut self.actions);
         }
@@ -304,18 +297,12 @@ impl Machine {
             (Outcome::Sealed, _) => self.seals.finish(now),
             (Outcome::TailUploaded(result), _) => {
                 self.tail.finish(rules, now, result.is_ok());
-                actions.extend(
-                    result
-                        .err()
-                        .map(|error| Action::Report(Report::Failed(Task::Upload, error))),
-                );
+                actions.extend(result.err().map(|error| Action::Report(Report::Failed(Task::Upload, error))));
             }
             (Outcome::Remembered, _) => self.proofs.finish_saving(),
             (Outcome::Packed(span, file), _) => self.queue.finish_packing(rules, now, span, file, actions),
             (Outcome::Uploaded(span, result), course) => {
-                self.stop
-                    .iter_mut()
-                    .for_each(|stop| stop.has_failed = result.is_err());
+                self.stop.iter_mut().for_each(|stop| stop.has_failed = result.is_err());
                 if !self.queue.finish_upload(rules, now, span, result, actions) {
                     return;
                 }
@@ -347,8 +334,7 @@ impl Machine {
                 None => {
                     // Only a whole segment of its own lets a member tell whether the archive has a gap.
                     let lacks_segment = is_own && uploaded_end.is_none() && self.queue.is_empty();
-                    self.seals
-                        .is_due(&self.rules, view, open, lacks_segment || !open.is_complete)
+                    self.seals.is_due(&self.rules, view, open, lacks_segment || !open.is_complete)
                 }
             };
             if is_due {
@@ -362,20 +348,14 @@ impl Machine {
             }
             if is_own {
                 let is_stopping = self.stop.is_some();
-                self.actions
-                    .extend(self.queue.next_upload(&self.rules, view, is_stopping));
-                if self
-                    .tail
-                    .begins(&self.rules, view, self.queue.is_empty(), is_stopping)
-                {
+                self.actions.extend(self.queue.next_upload(&self.rules, view, is_stopping));
+                if self.tail.begins(&self.rules, view, self.queue.is_empty(), is_stopping) {
                     self.actions.push(Action::UploadTail);
                 }
             }
         }
-        self.actions
-            .extend(self.queue.next_packing(&self.rules, view.now));
-        self.actions
-            .extend(self.proofs.next_saving().map(Action::Remember));
+        self.actions.extend(self.queue.next_packing(&self.rules, view.now));
+        self.actions.extend(self.proofs.next_saving().map(Action::Remember));
         std::mem::take(&mut self.actions)
     }
 
@@ -395,14 +375,12 @@ impl Machine {
             (None, Course::Beginning(next)) if view.allows_archive && next.is_none_or(|next| now < next) => {}
             (None, _) if view.allows_archive => {
                 self.course = Course::Beginning(None);
-                self.actions
-                    .push(Action::Upkeep(Some(Upkeep::Begin { replaces: 0 })));
+                self.actions.push(Action::Upkeep(Some(Upkeep::Begin { replaces: 0 })));
             }
             (None, Course::Barred(report_at)) => {
                 if report_at.take_if(|at| now >= *at).is_some() {
                     let why = "the cluster has not reached feature level 3".to_owned();
-                    self.actions
-                        .push(Action::Report(Report::Failed(Task::Begin, why)));
+                    self.actions.push(Action::Report(Report::Failed(Task::Begin, why)));
                 }
             }
             (None, _) => {

@@ -145,19 +145,12 @@ impl Queue {
         }
         let body = Body::Records(records);
         self.plain_bytes += body.bytes();
-        self.plain.push_back(Queued {
-            span,
-            body,
-            since: now,
-        });
+        self.plain.push_back(Queued { span, body, since: now });
     }
 
     /// Drops the segments of a timeline that has ended, which may belong to another history.
     pub(super) fn keep_only(&mut self, timeline: Option<u64>) {
-        while self
-            .oldest()
-            .is_some_and(|segment| Some(segment.span.timeline) != timeline)
-        {
+        while self.oldest().is_some_and(|segment| Some(segment.span.timeline) != timeline) {
             self.pop();
         }
     }
@@ -169,12 +162,7 @@ impl Queue {
         if !must_wait || !self.packing.may_begin(now) {
             return None;
         }
-        let Queued {
-            span,
-            body: Body::Records(records),
-            ..
-        } = self.plain.front()?
-        else {
+        let Queued { span, body: Body::Records(records), .. } = self.plain.front()? else {
             unreachable!("a compressed segment is among the packed ones");
         };
         self.packing = Work::Running;
@@ -220,11 +208,7 @@ impl Queue {
         if !self.upload.may_begin(view.now) || !(is_urgent || has_waited) {
             return None;
         }
-        let upload = Action::Upload {
-            span: *span,
-            body: body.clone(),
-            is_first: view.is_leader && is_young,
-        };
+        let upload = Action::Upload { span: *span, body: body.clone(), is_first: view.is_leader && is_young };
         self.upload = Work::Running;
         Some(upload)
     }

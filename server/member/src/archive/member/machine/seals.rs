@@ -31,11 +31,7 @@ enum Proposal {
 
 impl Seals {
     pub(super) fn new(now: Instant) -> Self {
-        Self {
-            changed: None,
-            reported: (0, now),
-            proposal: Proposal::NoneYet,
-        }
+        Self { changed: None, reported: (0, now), proposal: Proposal::NoneYet }
     }
 
     /// Returns whether a seal is to be proposed. `is_wanted` asks for one also without a change.
@@ -57,8 +53,7 @@ impl Seals {
             Proposal::NoneYet if is_wanted => true,
             Proposal::Ended(at) if is_wanted && has_passed(at, 1) => true,
             Proposal::NoneYet | Proposal::Ended(_) => {
-                self.changed
-                    .is_some_and(|(_, since)| has_passed(since, SEAL_SECONDS))
+                self.changed.is_some_and(|(_, since)| has_passed(since, SEAL_SECONDS))
                     || has_passed(self.reported.1, IDLE_SECONDS)
             }
         }

@@ -183,11 +183,7 @@ impl TimelineSurvey {
     /// Turns to what a shutdown needs. If the member `is_alone`, no other takes the base that its last
     /// changes may lack.
     pub(super) fn hurry(&mut self, now: Instant, is_alone: bool, actions: &mut Vec<Action>) {
-        self.duty = if is_alone {
-            Duty::Restorability
-        } else {
-            Duty::Verification
-        };
+        self.duty = if is_alone { Duty::Restorability } else { Duty::Verification };
         self.next_base.0 = now;
         match self.stage {
             Stage::Listing(_) | Stage::Leaving => {}
@@ -215,11 +211,7 @@ impl TimelineSurvey {
         match &mut self.streak {
             Some(streak) if streak.to.state() == span.from.state() => streak.to = span.to,
             other => {
-                *other = Some(UploadedRange {
-                    from: span.from.index,
-                    to: span.to,
-                    is_restorable: false,
-                });
+                *other = Some(UploadedRange { from: span.from.index, to: span.to, is_restorable: false });
             }
         }
         if self.is_restorable() {
@@ -345,10 +337,7 @@ impl TimelineSurvey {
             return false;
         };
         first.span.from.index < oldest
-            && listing
-                .bases
-                .iter()
-                .all(|(_, file, _)| file.content != base.content)
+            && listing.bases.iter().all(|(_, file, _)| file.content != base.content)
     }
 
     /// Returns whether the files are this history's, and leaves the timeline if they are not.
@@ -424,11 +413,7 @@ impl TimelineSurvey {
             return;
         }
         if !is_restorable || !has_recent_base {
-            let gap = if is_restorable {
-                None
-            } else {
-                newest.map(|end| end.time_ms)
-            };
+            let gap = if is_restorable { None } else { newest.map(|end| end.time_ms) };
             return self.take_base_in_turn(rules, view, findings, gap, actions);
         }
         self.lacking = None;
@@ -466,11 +451,7 @@ impl TimelineSurvey {
         };
         let (timeline, began) = (self.timeline, view.now);
         if began >= *self.lacking.get_or_insert(began) + rules.seconds(wait) && began >= self.next_base.0 {
-            self.begin(
-                Stage::TakingBase { began, gap },
-                Upkeep::TakeBase { timeline },
-                actions,
-            );
+            self.begin(Stage::TakingBase { began, gap }, Upkeep::TakeBase { timeline }, actions);
         }
     }
 
@@ -499,9 +480,7 @@ impl TimelineSurvey {
     /// Rests until the next regular listing.
     fn settle(&mut self, rules: &Rules, view: &View) {
         self.backoff = 1;
-        let pause = self
-            .time_to_prune(rules, view.now)
-            .unwrap_or(rules.seconds(SURVEY_SECONDS));
+        let pause = self.time_to_prune(rules, view.now).unwrap_or(rules.seconds(SURVEY_SECONDS));
         self.rest(rules, view, pause.min(rules.retention / 4));
     }
 
@@ -512,11 +491,7 @@ impl TimelineSurvey {
     }
 
     fn rest(&mut self, rules: &Rules, view: &View, pause: Duration) {
-        let pause = if self.duty == Duty::All {
-            pause
-        } else {
-            rules.second / 2
-        };
+        let pause = if self.duty == Duty::All { pause } else { rules.second / 2 };
         self.stage = Stage::Resting(Rest {
             until: view.now + pause,
             was_leader: view.is_leader,
@@ -528,10 +503,6 @@ impl TimelineSurvey {
 impl Rest {
     /// Returns a rest that has ended at `now`.
     fn over(now: Instant) -> Self {
-        Self {
-            until: now,
-            was_leader: true,
-            probe_at: None,
-        }
+        Self { until: now, was_leader: true, probe_at: None }
     }
 }

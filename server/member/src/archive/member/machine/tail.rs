@@ -39,11 +39,7 @@ impl Tail {
     }
 
     pub(super) fn finish(&mut self, rules: &Rules, now: Instant, has_succeeded: bool) {
-        *self = if has_succeeded {
-            Self::Uploaded
-        } else {
-            Self::Due(now + rules.seconds(RETRY_SECONDS))
-        };
+        *self = if has_succeeded { Self::Uploaded } else { Self::Due(now + rules.seconds(RETRY_SECONDS)) };
     }
 
     pub(super) fn is_pending(self) -> bool {

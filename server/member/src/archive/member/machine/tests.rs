@@ -12,22 +12,15 @@ const TIMELINE: u64 = 7;
 const OWN: u64 = 1;
 const OTHER: u64 = 2;
 
-const RULES: Rules = Rules {
-    retention: Duration::from_secs(600),
-    second: Duration::from_secs(1),
-    queue_bytes: 100_000,
-};
+const RULES: Rules =
+    Rules { retention: Duration::from_secs(600), second: Duration::from_secs(1), queue_bytes: 100_000 };
 
 fn boundary(index: u64, history: u64) -> Boundary {
     Boundary::new(index, index * 10 + history, index, index * 1000).unwrap()
 }
 
 fn file(content: Content) -> File {
-    File {
-        content,
-        is_encrypted: false,
-        bytes: 1,
-    }
+    File { content, is_encrypted: false, bytes: 1 }
 }
 
 /// Returns a segment for each of `spans`: its two indexes and its history.
@@ -36,22 +29,14 @@ fn listing(spans: &[(u64, u64, u64)]) -> Listing {
         let span = Span::new(TIMELINE, boundary(from, history), boundary(to, history));
         file(Content::Segment(span.unwrap()))
     };
-    Catalog::of(spans.iter().map(segment))
-        .timelines
-        .pop()
-        .unwrap_or_default()
+    Catalog::of(spans.iter().map(segment)).timelines.pop().unwrap_or_default()
 }
 
 #[test]
 fn a_timeline_is_own_only_if_its_newest_end_is_proven() {
     use History::{Foreign, Own, Unproven};
     // The segments, what the store knows of indexes, and the boundary that an earlier process has saved.
-    type Case = (
-        &'static [(u64, u64, u64)],
-        &'static [(u64, bool)],
-        Option<(u64, u64)>,
-        History,
-    );
+    type Case = (&'static [(u64, u64, u64)], &'static [(u64, bool)], Option<(u64, u64)>, History);
     let cases: [Case; 10] = [
         (&[], &[], None, Own),
         (&[(1, 2, OWN), (2, 3, OWN)], &[(3, true)], None, Own),
@@ -61,12 +46,7 @@ fn a_timeline_is_own_only_if_its_newest_end_is_proven() {
         (&[(1, 2, OTHER)], &[], Some((2, OWN)), Unproven),
         (&[(1, 2, OWN), (2, 3, OWN)], &[], Some((2, OWN)), Unproven),
         (&[(1, 2, OTHER)], &[(2, false)], None, Foreign),
-        (
-            &[(1, 2, OTHER), (5, 6, OWN)],
-            &[(2, false), (6, true)],
-            None,
-            Foreign,
-        ),
+        (&[(1, 2, OTHER), (5, 6, OWN)], &[(2, false), (6, true)], None, Foreign),
         (&[(1, 3, OTHER), (2, 4, OWN)], &[(4, true)], None, Foreign),
     ];
     for (spans, known, saved, expected) in cases {
@@ -127,22 +107,12 @@ struct World {
 impl World {
     fn new() -> Self {
         let (now, start) = (Instant::now(), boundary(1, OWN));
-        let open = Open {
-            timeline: TIMELINE,
-            start,
-            archived: 0,
-            has_changes: false,
-            is_complete: true,
-        };
+        let open = Open { timeline: TIMELINE, start, archived: 0, has_changes: false, is_complete: true };
         Self {
             machine: Machine::new(RULES, Proofs::new("usual", b""), now),
             began: now,
             now,
-            disk: Disk {
-                open,
-                history: OWN,
-                saved: Vec::new(),
-            },
+            disk: Disk { open, history: OWN, saved: Vec::new() },
             passed: vec![start],
             archives: BTreeMap::new(),
             url: "usual",
@@ -181,11 +151,7 @@ impl World {
 
     fn listing(&mut self) -> Listing {
         let timeline = self.disk.open.timeline;
-        let files = self
-            .files()
-            .iter()
-            .copied()
-            .filter(|file| file.content.timeline() == timeline);
+        let files = self.files().iter().copied().filter(|file| file.content.timeline() == timeline);
         Catalog::of(files).timelines.pop().unwrap_or_default()
     }
 
@@ -198,11 +164,7 @@ impl World {
         let (before, count) = (self.now, self.count(kind));
         while self.count(kind) == count {
             self.tick();
-            assert!(
-                self.now - before < Duration::from_secs(5000),
-                "no {kind}: {:?}",
-                self.done
-            );
+            assert!(self.now - before < Duration::from_secs(5000), "no {kind}: {:?}", self.done);
         }
         (self.now - before).as_secs()
     }
@@ -237,9 +199,7 @@ impl World {
         let actions = self.machine.step(&self.view());
         self.ending = self.machine.ending(&self.view());
         // Only the last upkeep is not cancelled.
-        let last_upkeep = actions
-            .iter()
-            .rposition(|action| matches!(action, Action::Upkeep(_)));
+        let last_upkeep = actions.iter().rposition(|action| matches!(action, Action::Upkeep(_)));
         for (at, action) in actions.into_iter().enumerate() {
             let is_cancelled = matches!(action, Action::Upkeep(_)) && Some(at) != last_upkeep;
             if !is_cancelled && let Some(outcome) = self.perform(action) {
@@ -266,8 +226,7 @@ impl World {
         let index = (self.now - self.began).as_secs().max(open.start.index + 1);
         let span = Span::new(open.timeline, open.start, boundary(index, self.disk.history)).unwrap();
         if open.is_complete {
-            self.machine
-                .collect(self.now, span, vec![Bytes::from(vec![0; 2000])]);
+            self.machine.collect(self.now, span, vec![Bytes::from(vec![0; 2000])]);
         }
         (open.start, open.has_changes, open.is_complete) = (span.to, false, true);
         self.passed.push(span.to);
@@ -289,8 +248,7 @@ impl World {
             Action::Pack(span, _) => Outcome::Packed(span, Ok(Bytes::from(vec![0; 744]))),
             Action::Upload { span, .. } => {
                 let result = self.attempt(Task::Upload, "upload");
-                self.files()
-                    .extend(result.is_ok().then(|| file(Content::Segment(span))));
+                self.files().extend(result.is_ok().then(|| file(Content::Segment(span))));
                 Outcome::Uploaded(span, result)
             }
             Action::UploadTail => Outcome::TailUploaded(self.attempt(Task::Upload, "tail")),
@@ -321,16 +279,10 @@ impl World {
                     listing,
                 })
             })),
-            Upkeep::Probe(file) => Outcome::Probed {
-                is_gone: !self.files().contains(&file),
-            },
+            Upkeep::Probe(file) => Outcome::Probed { is_gone: !self.files().contains(&file) },
             Upkeep::TakeBase { timeline } => Outcome::BaseTaken(self.attempt(Task::Base, "base").map(|()| {
                 let span = self.seal();
-                let base = Base {
-                    timeline,
-                    at: span.from,
-                    segment_end: span.to.state(),
-                };
+                let base = Base { timeline, at: span.from, segment_end: span.to.state() };
                 self.files().insert(file(Content::Base(base)));
                 base
             })),
@@ -353,22 +305,15 @@ impl World {
 #[test]
 fn each_role_waits_its_time() {
     // Whether it leads, whether clients write, and the seconds to the first base and between two seals.
-    for (is_leader, is_busy, base, seal) in [
-        (true, true, 0, 5),
-        (true, false, 0, 60),
-        (false, true, 34, 6),
-        (false, false, 34, 61),
-    ] {
+    for (is_leader, is_busy, base, seal) in
+        [(true, true, 0, 5), (true, false, 0, 60), (false, true, 34, 6), (false, false, 34, 61)]
+    {
         let mut world = World::new();
         (world.is_leader, world.is_busy, world.has_peers) = (is_leader, is_busy, true);
         let first_base = world.seconds_until("base");
         world.run(70);
         world.seconds_until("seal");
-        assert_eq!(
-            (first_base, world.seconds_until("seal")),
-            (base, seal),
-            "{is_leader} {is_busy}"
-        );
+        assert_eq!((first_base, world.seconds_until("seal")), (base, seal), "{is_leader} {is_busy}");
         assert_eq!(world.seconds_until("upload"), if is_leader { 0 } else { 3 });
         assert_eq!(world.count("base"), 1);
     }
@@ -388,10 +333,7 @@ fn pruning_keeps_the_retention_and_waits_five_minutes_after_each_start() {
         panic!("one range");
     };
     let kept = Duration::from_millis(range.times.end - range.times.start);
-    assert!(
-        (2 * RULES.retention..4 * RULES.retention).contains(&kept),
-        "{kept:?}"
-    );
+    assert!((2 * RULES.retention..4 * RULES.retention).contains(&kept), "{kept:?}");
 }
 
 #[test]
@@ -425,10 +367,7 @@ fn an_outage_costs_nothing_until_the_queue_is_full_and_then_a_gap() {
         assert!(world.machine.queue_bytes() <= RULES.queue_bytes + 1000);
         world.refused.clear();
         world.run(100);
-        assert_eq!(
-            (world.listing().ranges().len(), world.count("timeline")),
-            (ranges, 0)
-        );
+        assert_eq!((world.listing().ranges().len(), world.count("timeline")), (ranges, 0));
     }
 }
 
@@ -468,13 +407,7 @@ fn an_older_disk_touches_no_file_of_the_original_wherever_it_has_archived_meanwh
         world.run(60);
         world.stop();
         let original = world.files().clone();
-        (world.disk, world.has_peers) = (
-            Disk {
-                history: OTHER,
-                ..older
-            },
-            has_peers,
-        );
+        (world.disk, world.has_peers) = (Disk { history: OTHER, ..older }, has_peers);
         for url in [url, "usual"] {
             world.start(url);
             world.run(2000);
@@ -537,11 +470,9 @@ fn a_shutdown_outlasts_a_failure_and_gives_up_only_without_progress() {
 
 #[test]
 fn only_an_upload_that_advances_and_has_not_failed_prolongs_a_shutdown_and_beside_peers_not_for_long() {
-    for (has_peers, has_failed, expected) in [
-        (false, false, None),
-        (false, true, Some(10)),
-        (true, false, Some(20)),
-    ] {
+    for (has_peers, has_failed, expected) in
+        [(false, false, None), (false, true, Some(10)), (true, false, Some(20))]
+    {
         let mut world = World::archiving();
         // A failure before the shutdown does not count.
         world.refused = vec![Task::Upload];
@@ -561,11 +492,7 @@ fn only_an_upload_that_advances_and_has_not_failed_prolongs_a_shutdown_and_besid
             world.machine.advance(world.now);
             world.machine.ending(&world.view()).is_some()
         });
-        assert_eq!(
-            ended.map(|ticks| ticks / 10),
-            expected,
-            "{has_peers} {has_failed}"
-        );
+        assert_eq!(ended.map(|ticks| ticks / 10), expected, "{has_peers} {has_failed}");
     }
 }
 
@@ -581,13 +508,7 @@ fn a_deleted_archive_gets_a_base_within_a_probe() {
 #[test]
 fn a_follower_looks_for_the_leaders_upload_before_it_compresses_anything() {
     let now = Instant::now();
-    let view = View {
-        now,
-        open: None,
-        allows_archive: true,
-        is_leader: false,
-        has_leader: true,
-    };
+    let view = View { now, open: None, allows_archive: true, is_leader: false, has_leader: true };
     for (percent, expected) in [(20, (false, false)), (40, (true, false)), (60, (true, true))] {
         let mut queue = Queue::new(now);
         let span = Span::new(TIMELINE, boundary(1, OWN), boundary(2, OWN)).unwrap();

@@ -43,11 +43,7 @@ impl<'a> Parser<'a> {
             assert!(initialized.ok, "libyaml-rs aborts instead of failing to allocate");
             sys::yaml_parser_set_input_string(raw, input.as_ptr(), input.len() as u64);
         }
-        Self {
-            raw,
-            input: PhantomData,
-            line: 1,
-        }
+        Self { raw, input: PhantomData, line: 1 }
     }
 
     /// The line on which the last event starts, counted from 1.
@@ -83,10 +79,7 @@ impl<'a> Parser<'a> {
             (parser, string(parser.problem.cast()).unwrap_or_default())
         };
         if parser.error == sys::YAML_READER_ERROR {
-            return format!(
-                "byte {}: {problem}; save the file as UTF-8",
-                parser.problem_offset
-            );
+            return format!("byte {}: {problem}; save the file as UTF-8", parser.problem_offset);
         }
         let hint = if problem.contains("cannot start any token") {
             "; indent with spaces, not tabs, and quote a value that starts with @, ` or %"
@@ -141,9 +134,5 @@ unsafe fn convert(event: &sys::yaml_event_t) -> Option<Event> {
 /// `pointer` must be null or point to a C string.
 unsafe fn string(pointer: *const u8) -> Option<String> {
     // SAFETY: as the caller guarantees.
-    (!pointer.is_null()).then(|| {
-        unsafe { CStr::from_ptr(pointer.cast()) }
-            .to_string_lossy()
-            .into_owned()
-    })
+    (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer.cast()) }.to_string_lossy().into_owned())
 }

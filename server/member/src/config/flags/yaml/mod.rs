@@ -77,11 +77,7 @@ pub(super) struct Document {
 
 /// Reads the first document. The error names the line.
 pub(super) fn read(input: &[u8]) -> Result<Document, String> {
-    let mut loader = Loader {
-        parser: Parser::new(input),
-        anchors: HashMap::new(),
-        copied_bytes: 0,
-    };
+    let mut loader = Loader { parser: Parser::new(input), anchors: HashMap::new(), copied_bytes: 0 };
     let root = loader.next(0)?.unwrap_or(Node::Null);
     let mut later = Vec::new();
     let is_followed = loop {
@@ -91,11 +87,7 @@ pub(super) fn read(input: &[u8]) -> Result<Document, String> {
             end => break end.is_err() || !later.is_empty(),
         }
     };
-    Ok(Document {
-        root,
-        is_followed,
-        later,
-    })
+    Ok(Document { root, is_followed, later })
 }
 
 /// Reads the first document as JSON in which every scalar is a string.
@@ -105,10 +97,7 @@ pub fn to_json(input: &[u8]) -> Result<Value, String> {
             Node::Null => Value::Null,
             Node::Scalar(scalar) => scalar.text.into(),
             Node::List(items) => items.into_iter().map(convert).collect(),
-            Node::Map(entries) => entries
-                .into_iter()
-                .map(|(key, value)| (key, convert(value)))
-                .collect(),
+            Node::Map(entries) => entries.into_iter().map(|(key, value)| (key, convert(value))).collect(),
         }
     }
     Ok(convert(read(input)?.root))
@@ -134,12 +123,9 @@ impl Loader<'_> {
                 self.charge(&node, depth)?;
                 (None, node)
             }
-            Event::Scalar {
-                anchor,
-                tag,
-                text,
-                is_plain,
-            } => (anchor, self.scalar(tag.as_deref(), text, is_plain)?),
+            Event::Scalar { anchor, tag, text, is_plain } => {
+                (anchor, self.scalar(tag.as_deref(), text, is_plain)?)
+            }
             Event::List(anchor) => {
                 let mut items = Vec::new();
                 while let Some(item) = self.next(depth + 1)? {

@@ -62,10 +62,5 @@ pub(super) fn integer<T: TryFrom<i128>>(token: &str) -> Option<T> {
         return None;
     }
     let magnitude = significant.parse::<i128>().ok()? * 10_i128.pow(shift);
-    T::try_from(if text.starts_with('-') {
-        -magnitude
-    } else {
-        magnitude
-    })
-    .ok()
+    T::try_from(if text.starts_with('-') { -magnitude } else { magnitude }).ok()
 }

@@ -62,10 +62,8 @@ impl Scanner {
         while self.expect != Expect::Nothing {
             if self.expect == Expect::Text {
                 let rest = &bytes[position..];
-                position += rest
-                    .iter()
-                    .position(|byte| matches!(byte, b'"' | b'\\' | ..0x20))
-                    .unwrap_or(rest.len());
+                position +=
+                    rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..0x20)).unwrap_or(rest.len());
             }
             let Some(&byte) = bytes.get(position) else {
                 return Ok(None);
@@ -124,10 +122,7 @@ impl Scanner {
             (Hex(1), _) => Text,
             (Hex(left), _) => Hex(left - 1),
             (Literal(word, at), _) if word.as_bytes()[at] != byte => {
-                return Err(format!(
-                    "in literal {word} (expecting {})",
-                    quoted(word.as_bytes()[at])
-                ));
+                return Err(format!("in literal {word} (expecting {})", quoted(word.as_bytes()[at])));
             }
             (Literal(word, at), _) if at + 1 == word.len() => self.after_value(),
             (Literal(word, at), _) => Literal(word, at + 1),
@@ -169,11 +164,7 @@ impl Scanner {
     }
 
     fn after_value(&self) -> Expect {
-        if self.open.is_empty() {
-            Expect::Nothing
-        } else {
-            Expect::CommaOrClose
-        }
+        if self.open.is_empty() { Expect::Nothing } else { Expect::CommaOrClose }
     }
 }
 

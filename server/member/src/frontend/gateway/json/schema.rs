@@ -79,11 +79,7 @@ impl Schema {
             FileDescriptorSet::decode(kelson_proto::DESCRIPTORS).expect("the build encoded them");
         let mut types = Declarations::default();
         for file in &descriptors.file {
-            types.add(
-                &format!(".{}", file.package()),
-                &file.message_type,
-                &file.enum_type,
-            );
+            types.add(&format!(".{}", file.package()), &file.message_type, &file.enum_type);
         }
         let mut rpcs = HashMap::new();
         for file in &descriptors.file {
@@ -102,18 +98,10 @@ impl Schema {
         }
         let messages = types.messages.iter().map(|(name, message)| {
             assert!(message.field.len() <= FIELDS_MAX, "{name} has too many fields");
-            let fields = message
-                .field
-                .iter()
-                .map(|field| types.field(name, message, field));
-            MessageType {
-                fields: fields.collect(),
-            }
+            let fields = message.field.iter().map(|field| types.field(name, message, field));
+            MessageType { fields: fields.collect() }
         });
-        Self {
-            messages: messages.collect(),
-            rpcs,
-        }
+        Self { messages: messages.collect(), rpcs }
     }
 }
 
@@ -160,8 +148,7 @@ struct Declarations<'a> {
 impl<'a> Declarations<'a> {
     fn add(&mut self, scope: &str, messages: &'a [DescriptorProto], enums: &'a [EnumDescriptorProto]) {
         for enumeration in enums {
-            self.enums
-                .insert(format!("{scope}.{}", enumeration.name()), enumeration);
+            self.enums.insert(format!("{scope}.{}", enumeration.name()), enumeration);
         }
         for message in messages {
             let name = format!("{scope}.{}", message.name());
@@ -187,18 +174,12 @@ impl<'a> Declarations<'a> {
             Type::Message => Kind::Message(self.id(field.type_name())),
             Type::Enum => {
                 let values = self.enums[field.type_name()].value.iter();
-                Kind::Enum(
-                    values
-                        .map(|value| (value.name().to_owned(), value.number()))
-                        .collect(),
-                )
+                Kind::Enum(values.map(|value| (value.name().to_owned(), value.number())).collect())
             }
             // The input is constant, so every test of the gateway finds this.
             other => panic!("the gateway has no JSON form for {other:?} in {message_name}"),
         };
-        let oneof = field
-            .oneof_index
-            .map(|index| &message.oneof_decl[index.unsigned_abs() as usize]);
+        let oneof = field.oneof_index.map(|index| &message.oneof_decl[index.unsigned_abs() as usize]);
         Field {
             name: field.name().to_owned(),
             json_name: field.json_name().to_owned(),

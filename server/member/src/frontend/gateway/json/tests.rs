@@ -41,30 +41,10 @@ fn an_enum_name_counts_in_any_case_and_an_unknown_one_is_refused() {
     for (path, template, known, number) in [
         ("KV/Txn", r#"{"compare":[{"result":@}]}"#, "Not_Equal", "3"),
         ("KV/Txn", r#"{"compare":[{"target":@}]}"#, "value", "3"),
-        (
-            "KV/Txn",
-            r#"{"failure":[{"request_range":{"sort_order":@}}]}"#,
-            "descend",
-            "2",
-        ),
-        (
-            "Watch/Watch",
-            r#"{"create_request":{"filters":["NOPUT",@]}}"#,
-            "NoDelete",
-            "1",
-        ),
-        (
-            "Auth/RoleGrantPermission",
-            r#"{"perm":{"permType":@}}"#,
-            "write",
-            "1",
-        ),
-        (
-            "Maintenance/Alarm",
-            r#"{"action":@,"unknown":"OTHER"}"#,
-            "deactivate",
-            "2",
-        ),
+        ("KV/Txn", r#"{"failure":[{"request_range":{"sort_order":@}}]}"#, "descend", "2"),
+        ("Watch/Watch", r#"{"create_request":{"filters":["NOPUT",@]}}"#, "NoDelete", "1"),
+        ("Auth/RoleGrantPermission", r#"{"perm":{"permType":@}}"#, "write", "1"),
+        ("Maintenance/Alarm", r#"{"action":@,"unknown":"OTHER"}"#, "deactivate", "2"),
     ] {
         let request = schema().rpc(&format!("/etcdserverpb.{path}")).unwrap().request();
         let convert = |value: &str| to_wire::convert(request, template.replace('@', value).as_bytes());
@@ -85,21 +65,8 @@ fn an_enum_name_counts_in_any_case_and_an_unknown_one_is_refused() {
 
 #[test]
 fn an_event_prints_the_same_wherever_its_bytes_are_split() {
-    let kv = mvccpb::KeyValue {
-        key: "k".into(),
-        mod_revision: 300,
-        lease: -1,
-        ..Default::default()
-    };
-    let event = |r#type| {
-        mvccpb::Event {
-            r#type,
-            kv: Some(kv.clone()),
-            prev_kv: None,
-        }
-        .encode_to_vec()
-        .into()
-    };
+    let kv = mvccpb::KeyValue { key: "k".into(), mod_revision: 300, lease: -1, ..Default::default() };
+    let event = |r#type| mvccpb::Event { r#type, kv: Some(kv.clone()), prev_kv: None }.encode_to_vec().into();
     let response = pb::WatchResponse {
         header: Some(pb::ResponseHeader::default()),
         cancel_reason: "\"\n".into(),
@@ -125,10 +92,7 @@ fn deep_nesting_is_refused_without_deep_recursion() {
     let json = scan(transactions.as_bytes(), 100).unwrap();
     assert_eq!(to_wire::convert(txn, json), Err(ClientError::TooManyOps));
     let unknown = nested(r#"{"x":"#, "}", 9999);
-    assert_eq!(
-        to_wire::convert(txn, scan(unknown.as_bytes(), 100).unwrap()),
-        Ok(Vec::new())
-    );
+    assert_eq!(to_wire::convert(txn, scan(unknown.as_bytes(), 100).unwrap()), Ok(Vec::new()));
     let error = scan(nested("[", "]", 10_000).as_bytes(), 100).unwrap_err();
     assert_eq!(error.text(), "invalid character '{' exceeded max depth");
 }
@@ -145,10 +109,8 @@ fn mutated_requests_keep_the_properties() {
     for round in 0..900 {
         let mut body = samples[round % samples.len()].to_vec();
         for _ in 0..random.random_range(0..3) {
-            let (at, byte) = (
-                random.random_range(0..body.len()),
-                alphabet[random.random_range(0..alphabet.len())],
-            );
+            let (at, byte) =
+                (random.random_range(0..body.len()), alphabet[random.random_range(0..alphabet.len())]);
             match random.random_range(0..3) {
                 0 => body[at] = byte,
                 1 => body.insert(at, byte),

@@ -38,13 +38,7 @@ impl Printer {
     /// Begins a message of `length` bytes in `json`.
     pub(crate) fn new(message_type: &'static MessageType, length: usize, json: &mut Vec<u8>) -> Self {
         json.push(b'{');
-        Self {
-            open: vec![Open {
-                message_type,
-                left: length,
-                last: None,
-            }],
-        }
+        Self { open: vec![Open { message_type, left: length, last: None }] }
     }
 
     /// Moves the complete fields at the front of `wire` to `json`. Returns whether the message has ended.
@@ -65,9 +59,7 @@ impl Printer {
                 return Ok(false);
             };
             let mut fields = message.message_type.fields.iter();
-            let field = fields
-                .find(|field| u64::from(field.number) == key >> 3)
-                .ok_or(Malformed)?;
+            let field = fields.find(|field| u64::from(field.number) == key >> 3).ok_or(Malformed)?;
             let length = match (&field.kind, key & 7) {
                 (Kind::Message(_) | Kind::String | Kind::Bytes, LENGTH_DELIMITED) => {
                     usize::try_from(number).map_err(|_| Malformed)?
@@ -77,19 +69,12 @@ impl Printer {
                 _ => return Err(Malformed),
             };
             let prefix = wire.len() - rest.len();
-            let left = message
-                .left
-                .checked_sub(prefix.saturating_add(length))
-                .ok_or(Malformed)?;
+            let left = message.left.checked_sub(prefix.saturating_add(length)).ok_or(Malformed)?;
             if let Kind::Message(nested) = field.kind {
                 message.left = left;
                 message.begin_value(field, json);
                 json.push(b'{');
-                self.open.push(Open {
-                    message_type: nested.get(),
-                    left: length,
-                    last: None,
-                });
+                self.open.push(Open { message_type: nested.get(), left: length, last: None });
                 wire.advance(prefix);
                 continue;
             }
@@ -161,7 +146,5 @@ fn varint(bytes: &mut &[u8]) -> Result<Option<u64>, Malformed> {
     if bytes.len() < VARINT_BYTES_MAX && bytes.iter().all(|byte| byte & 0x80 != 0) {
         return Ok(None);
     }
-    prost::encoding::decode_varint(bytes)
-        .map(Some)
-        .map_err(|_| Malformed)
+    prost::encoding::decode_varint(bytes).map(Some).map_err(|_| Malformed)
 }

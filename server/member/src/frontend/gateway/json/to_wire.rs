@@ -22,16 +22,9 @@ const QUOTED_CHARS_MAX: usize = 256;
 pub(crate) fn convert(message_type: &MessageType, json: &[u8]) -> Result<Vec<u8>, ClientError> {
     let text = str::from_utf8(json).map_err(|error| {
         let valid = String::from_utf8_lossy(&json[..error.valid_up_to()]);
-        invalid(format!(
-            "proto: syntax error {}: invalid UTF-8 in string",
-            position(&valid)
-        ))
+        invalid(format!("proto: syntax error {}: invalid UTF-8 in string", position(&valid)))
     })?;
-    let mut converter = Converter {
-        text,
-        offset: 0,
-        wire: Vec::new(),
-    };
+    let mut converter = Converter { text, offset: 0, wire: Vec::new() };
     let first = converter.token();
     converter.message(message_type, first, 0)?;
     Ok(converter.wire)
@@ -57,10 +50,7 @@ impl<'a> Converter<'a> {
         let bytes = self.text.as_bytes();
         let is_separator = |byte: u8| is_space(byte) || byte == b',' || byte == b':';
         let find = |from: usize, wanted: &dyn Fn(u8) -> bool| {
-            bytes[from..]
-                .iter()
-                .position(|&byte| wanted(byte))
-                .map_or(bytes.len(), |found| from + found)
+            bytes[from..].iter().position(|&byte| wanted(byte)).map_or(bytes.len(), |found| from + found)
         };
         let start = find(self.offset, &|byte| !is_separator(byte));
         self.offset = match bytes.get(start) {
@@ -68,10 +58,7 @@ impl<'a> Converter<'a> {
             Some(b'"') => start + string_length(&bytes[start..]),
             _ => find(start, &|byte| is_separator(byte) || byte == b'}' || byte == b']'),
         };
-        Token {
-            text: &self.text[start..self.offset],
-            offset: start,
-        }
+        Token { text: &self.text[start..self.offset], offset: start }
     }
 
     /// Converts the fields of the object that `first` opens.
@@ -153,10 +140,7 @@ impl<'a> Converter<'a> {
                 self.wire.splice(start..start, length);
                 Some(())
             }
-            Kind::Bool => text
-                .parse::<bool>()
-                .ok()
-                .map(|value| self.varint(field, value.into())),
+            Kind::Bool => text.parse::<bool>().ok().map(|value| self.varint(field, value.into())),
             Kind::Int32 => scalar::integer::<i32>(text).map(|value| self.signed(field, value.into())),
             Kind::Int64 => scalar::integer(text).map(|value| self.signed(field, value)),
             Kind::Uint32 => scalar::integer::<u32>(text).map(|value| self.varint(field, value.into())),
@@ -181,10 +165,7 @@ impl<'a> Converter<'a> {
         };
         written.ok_or_else(|| {
             let (kind, name) = (field.kind.name(), &field.json_name);
-            self.error(
-                token,
-                &format!("invalid value for {kind} field {name}: {}", quoted(token)),
-            )
+            self.error(token, &format!("invalid value for {kind} field {name}: {}", quoted(token)))
         })
     }
 
@@ -221,10 +202,7 @@ impl<'a> Converter<'a> {
 
     fn unexpected(&self, token: Token<'_>) -> ClientError {
         let position = position(&self.text[..token.offset]);
-        invalid(format!(
-            "proto: syntax error {position}: unexpected token {}",
-            quoted(token)
-        ))
+        invalid(format!("proto: syntax error {position}: unexpected token {}", quoted(token)))
     }
 
     fn error(&self, token: Token<'_>, text: &str) -> ClientError {
@@ -235,9 +213,8 @@ impl<'a> Converter<'a> {
 /// Returns the length of the string that `bytes` begin with, in bytes and with its quotes.
 fn string_length(bytes: &[u8]) -> usize {
     let mut length = 1;
-    while let Some(found) = bytes
-        .get(length..)
-        .and_then(|rest| rest.iter().position(|byte| matches!(byte, b'"' | b'\\')))
+    while let Some(found) =
+        bytes.get(length..).and_then(|rest| rest.iter().position(|byte| matches!(byte, b'"' | b'\\')))
     {
         length += found;
         if bytes[length] == b'"' {
@@ -251,11 +228,7 @@ fn string_length(bytes: &[u8]) -> usize {
 /// Returns the line and column that follow `before`, as Go reports them.
 fn position(before: &str) -> String {
     let line = before.rsplit('\n').next().unwrap_or_default();
-    format!(
-        "(line {}:{})",
-        before.matches('\n').count() + 1,
-        line.chars().count() + 1
-    )
+    format!("(line {}:{})", before.matches('\n').count() + 1, line.chars().count() + 1)
 }
 
 /// Returns the text of `token` for an error.

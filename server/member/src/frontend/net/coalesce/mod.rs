@@ -62,17 +62,10 @@ impl<S: AsyncWrite + Unpin> CoalescingWriter<S> {
     ///
     /// Only HTTP/2 defers its flushes, because an HTTP/1.1 connection can pass its stream on to a WebSocket.
     pub(crate) fn new(stream: S, is_http2: bool) -> (Self, Flusher<S>) {
-        let buffered = Arc::new(Mutex::new(Buffered {
-            stream,
-            held: Vec::new(),
-            pong_due: None,
-            holds_pong: false,
-        }));
+        let buffered =
+            Arc::new(Mutex::new(Buffered { stream, held: Vec::new(), pong_due: None, holds_pong: false }));
         let flusher = Flusher(is_http2.then(|| buffered.clone()));
-        let writer = Self {
-            buffered,
-            defers_flushes: is_http2,
-        };
+        let writer = Self { buffered, defers_flushes: is_http2 };
         (writer, flusher)
     }
 }
@@ -159,9 +152,7 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
         if self.held.len() != PONG_BYTES || !self.held.starts_with(&PONG_HEADER) {
             return false;
         }
-        let due = self
-            .pong_due
-            .get_or_insert_with(|| Box::pin(sleep(PONG_HELD_MAX)));
+        let due = self.pong_due.get_or_insert_with(|| Box::pin(sleep(PONG_HELD_MAX)));
         if !self.holds_pong {
             due.as_mut().reset(Instant::now() + PONG_HELD_MAX);
             self.holds_pong = true;

@@ -78,10 +78,7 @@ async fn answered(sent: &[u8], body_bytes: usize) -> Vec<usize> {
         let body = Full::new(Bytes::from(vec![7; body_bytes])).with_trailers(ready(Some(Ok(trailers))));
         Ok::<_, Infallible>(Response::new(body))
     });
-    let noted = Noted {
-        stream,
-        writes: writes.clone(),
-    };
+    let noted = Noted { stream, writes: writes.clone() };
     let builder = Builder::new(TokioExecutor::new());
     let (writer, flusher) = CoalescingWriter::new(noted, true);
     let connection = pin!(builder.serve_connection(TokioIo::new(writer), service));
@@ -160,9 +157,7 @@ async fn bytes_arrive_in_order_through_a_narrow_stream() {
     let (mut client, stream) = tokio::io::duplex(777);
     let (mut writer, _flusher) = CoalescingWriter::new(stream, true);
     let lengths = [1, 9, 16_384, 9, 5000, 20_000, 30_000, 300, 16_385, 2, 3, 4];
-    let sent: Vec<u8> = (0..lengths.iter().sum::<usize>())
-        .map(|index| (index % 251) as u8)
-        .collect();
+    let sent: Vec<u8> = (0..lengths.iter().sum::<usize>()).map(|index| (index % 251) as u8).collect();
     let all = sent.clone();
     let write = async move {
         let mut rest = &all[..];

@@ -41,12 +41,7 @@ pub(super) struct Header {
 impl Header {
     pub(crate) fn parse(bytes: &[u8; HEADER_BYTES]) -> Self {
         let [high, middle, low, kind, flags, stream @ ..] = *bytes;
-        Self {
-            length: u32::from_be_bytes([0, high, middle, low]) as usize,
-            kind,
-            flags,
-            stream,
-        }
+        Self { length: u32::from_be_bytes([0, high, middle, low]) as usize, kind, flags, stream }
     }
 
     pub(crate) fn write(self, output: &mut Vec<u8>) {
@@ -122,11 +117,7 @@ impl FrameFilter {
                         return Ok(());
                     };
                     output.push(byte);
-                    if byte == PREFACE[passed] {
-                        State::Preface(passed + 1)
-                    } else {
-                        State::OtherProtocol
-                    }
+                    if byte == PREFACE[passed] { State::Preface(passed + 1) } else { State::OtherProtocol }
                 }
                 State::OtherProtocol => {
                     output.extend_from_slice(input);
@@ -190,8 +181,7 @@ impl FrameFilter {
 
     /// Adds the payload in `partial` to the block, and writes the block if that was its last frame.
     fn end_fragment(&mut self, header: Header, output: &mut Vec<u8>) -> Result<(), BadBlock> {
-        self.block
-            .extend_from_slice(fragment(header, &self.partial).ok_or(BadBlock)?);
+        self.block.extend_from_slice(fragment(header, &self.partial).ok_or(BadBlock)?);
         self.partial.clear();
         let Some((first, _)) = self.open.take_if(|_| header.flags & END_HEADERS != 0) else {
             return Ok(());
@@ -233,13 +223,7 @@ fn write_block(first: Header, mut block: &[u8], output: &mut Vec<u8>) {
         if block.is_empty() {
             flags |= END_HEADERS;
         }
-        Header {
-            length: payload.len(),
-            kind,
-            flags,
-            ..first
-        }
-        .write(output);
+        Header { length: payload.len(), kind, flags, ..first }.write(output);
         output.extend_from_slice(payload);
         if block.is_empty() {
             return;

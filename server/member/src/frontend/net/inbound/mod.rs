@@ -49,13 +49,7 @@ pub(crate) struct InboundFilter<S> {
 impl<S> InboundFilter<S> {
     /// Wraps a connection from which nothing has been read.
     pub(crate) fn new(stream: S) -> Self {
-        Self {
-            stream,
-            filter: FrameFilter::default(),
-            output: Vec::new(),
-            taken: 0,
-            ending: Ok(()),
-        }
+        Self { stream, filter: FrameFilter::default(), output: Vec::new(), taken: 0, ending: Ok(()) }
     }
 }
 

@@ -38,9 +38,7 @@ pub fn check_requests(mut choose: impl FnMut(usize) -> Option<usize>) {
             write_integer(0x20, 0x1f, size, &mut block);
             client.resize(size);
         }
-        let mut fields: Vec<_> = (0..count)
-            .map(|_| client.encode(&mut choose, &mut block))
-            .collect();
+        let mut fields: Vec<_> = (0..count).map(|_| client.encode(&mut choose, &mut block)).collect();
         fields.retain(|(name, _)| name != AUTHORITY);
         let end_stream = [0, END_STREAM][choose(2)];
         write_request(&block, end_stream, &mut choose, &mut input);
@@ -91,13 +89,7 @@ fn write_request(
         payload = [&[3][..], &payload, &[0; 3]].concat();
     }
     let mut write = |kind, flags, payload: &[u8]| {
-        Header {
-            length: payload.len(),
-            kind,
-            flags,
-            stream: [0, 0, 0, 1],
-        }
-        .write(output);
+        Header { length: payload.len(), kind, flags, stream: [0, 0, 0, 1] }.write(output);
         output.extend_from_slice(payload);
     };
     if tail.is_empty() {
@@ -117,10 +109,7 @@ struct Table {
 
 impl Default for Table {
     fn default() -> Self {
-        Self {
-            entries: VecDeque::new(),
-            capacity: TABLE_BYTES,
-        }
+        Self { entries: VecDeque::new(), capacity: TABLE_BYTES }
     }
 }
 
@@ -191,11 +180,7 @@ impl Table {
                 0x7f => fields.push(self.get(number)),
                 0x1f => self.resize(number),
                 _ => {
-                    let name = if number == 0 {
-                        string(&mut block)
-                    } else {
-                        self.get(number).0
-                    };
+                    let name = if number == 0 { string(&mut block) } else { self.get(number).0 };
                     let field = (name, string(&mut block));
                     if mask == 0x3f {
                         self.insert(field.clone());

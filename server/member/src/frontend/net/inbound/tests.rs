@@ -10,13 +10,7 @@ const DATA: u8 = 0;
 
 fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
-    Header {
-        length: payload.len(),
-        kind,
-        flags,
-        stream: [0, 0, 0, 1],
-    }
-    .write(&mut frame);
+    Header { length: payload.len(), kind, flags, stream: [0, 0, 0, 1] }.write(&mut frame);
     frame.extend_from_slice(payload);
     frame
 }
@@ -42,10 +36,7 @@ async fn the_huffman_coded_examples_of_the_rfc_lose_their_authority() {
             b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff".to_vec(),
             b"\x82\x86\x84".to_vec(),
         ),
-        (
-            [b"\x82\x86\x84\xbe", &cache_control[..]].concat(),
-            [b"\x82\x86\x84", &cache_control[..]].concat(),
-        ),
+        ([b"\x82\x86\x84\xbe", &cache_control[..]].concat(), [b"\x82\x86\x84", &cache_control[..]].concat()),
         (b"\x82\x87\x85\xbf\xbe".to_vec(), b"\x82\x87\x85\xbe".to_vec()),
     ];
     let (mut sent, mut expected) = (PREFACE.to_vec(), PREFACE.to_vec());
@@ -68,11 +59,7 @@ async fn the_huffman_coded_examples_of_the_rfc_lose_their_authority() {
 #[test]
 fn a_long_block_is_continued_in_frames_of_the_largest_size() {
     let full = [0x82; 16 * 1024];
-    let sent = [
-        PREFACE,
-        &frame(HEADERS, 0, b"\x81\x86"),
-        &frame(CONTINUATION, END_HEADERS, &full),
-    ];
+    let sent = [PREFACE, &frame(HEADERS, 0, b"\x81\x86"), &frame(CONTINUATION, END_HEADERS, &full)];
     let expected = [
         PREFACE,
         &frame(HEADERS, 0, &[b"\x86", &full[1..]].concat()),
@@ -83,11 +70,7 @@ fn a_long_block_is_continued_in_frames_of_the_largest_size() {
 
 #[test]
 fn http_1_passes_unchanged() {
-    let sent = [
-        b"POST / HTTP/1.1\r\n\r\n",
-        &frame(HEADERS, END_HEADERS, b"\x81")[..],
-    ]
-    .concat();
+    let sent = [b"POST / HTTP/1.1\r\n\r\n", &frame(HEADERS, END_HEADERS, b"\x81")[..]].concat();
     assert_eq!(filter(&sent, 3), (sent, true));
 }
 
@@ -98,16 +81,10 @@ async fn a_bad_block_ends_the_connection_after_the_frames_before_it() {
         ("truncated string", frame(HEADERS, END_HEADERS, b"\x41\x05ab")),
         ("long integer", frame(HEADERS, END_HEADERS, &[0xff; 8])),
         ("index beyond any table", frame(HEADERS, END_HEADERS, b"\xff\x3f")),
-        (
-            "excess padding",
-            frame(HEADERS, END_HEADERS | PADDED, b"\x02\x82"),
-        ),
+        ("excess padding", frame(HEADERS, END_HEADERS | PADDED, b"\x02\x82")),
         ("long frame", frame(HEADERS, END_HEADERS, &[0x82; 16 * 1024 + 1])),
         ("interrupted block", [open.clone(), frame(DATA, 0, b"")].concat()),
-        (
-            "endless block",
-            [open.clone(), frame(CONTINUATION, 0, b"").repeat(16)].concat(),
-        ),
+        ("endless block", [open.clone(), frame(CONTINUATION, 0, b"").repeat(16)].concat()),
     ] {
         let good = [PREFACE, &frame(DATA, 0, b"x")].concat();
         let sent = [&good[..], &bad].concat();

@@ -39,12 +39,7 @@ pub struct AuditLog(LineLog);
 
 impl AuditLog {
     pub(super) fn open(output: &LogOutput, rotation: Option<&LogRotation>) -> Result<Self, String> {
-        let report = |lines| {
-            format!(
-                "{}\n",
-                json!({ "ts": timestamp(wall_time()), "dropped_lines": lines })
-            )
-        };
+        let report = |lines| format!("{}\n", json!({ "ts": timestamp(wall_time()), "dropped_lines": lines }));
         LineLog::open(output, rotation, report).map(Self)
     }
 

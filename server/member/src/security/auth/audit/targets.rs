@@ -127,11 +127,7 @@ impl Targets {
     }
 
     fn keys(&mut self, operation: &str, key: &[u8], range_end: &[u8]) {
-        self.add(&[
-            ("op", operation.as_bytes()),
-            ("key", key),
-            ("range_end", range_end),
-        ]);
+        self.add(&[("op", operation.as_bytes()), ("key", key), ("range_end", range_end)]);
     }
 
     fn id(&mut self, name: &str, id: u64) {
@@ -186,14 +182,8 @@ mod tests {
 
     #[test]
     fn long_keys_are_cut_and_a_long_list_is_counted() {
-        let compare = pb::Compare {
-            key: vec![b'k'; 2000].into(),
-            ..Default::default()
-        };
-        let targets = Targets::of(&pb::TxnRequest {
-            compare: vec![compare; 1000],
-            ..Default::default()
-        });
+        let compare = pb::Compare { key: vec![b'k'; 2000].into(), ..Default::default() };
+        let targets = Targets::of(&pb::TxnRequest { compare: vec![compare; 1000], ..Default::default() });
         assert_eq!(targets.listed[0]["key"], "k".repeat(TEXT_BYTES_MAX) + "\\...");
         assert_eq!((targets.listed.len(), targets.omitted), (122, 878));
     }

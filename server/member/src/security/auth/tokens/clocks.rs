@@ -104,10 +104,7 @@ impl TokenClocks {
     /// the peers must learn of that clock first.
     pub(super) fn follow_wall_clock(&mut self, ttl: Duration, now: Now) -> bool {
         self.prune(CLOCKS_MAX, now);
-        let is_missing = self
-            .clocks
-            .values()
-            .all(|clock| clock.distance_to_wall(now) > AGREEMENT);
+        let is_missing = self.clocks.values().all(|clock| clock.distance_to_wall(now) > AGREEMENT);
         if is_missing {
             self.prune(CLOCKS_MAX - 1, now);
             while self.clocks.contains_key(&self.next_id) {
@@ -123,18 +120,13 @@ impl TokenClocks {
             self.clocks.insert(self.next_id, clock);
             self.next_id = self.next_id.wrapping_add(1);
         }
-        let closest = self
-            .clocks
-            .values_mut()
-            .min_by_key(|clock| clock.distance_to_wall(now));
+        let closest = self.clocks.values_mut().min_by_key(|clock| clock.distance_to_wall(now));
         let clock = closest.expect("a clock agrees with the wall clock");
         let is_news = clock.lacks_range(ttl, now);
         if is_news {
             clock.known_from = clock.read(now) + KNOWN_AFTER;
         }
-        clock.last = clock
-            .last
-            .max((clock.read(now) + RANGE_MARGIN).saturating_add(ttl));
+        clock.last = clock.last.max((clock.read(now) + RANGE_MARGIN).saturating_add(ttl));
         is_news
     }
 
@@ -156,11 +148,7 @@ impl TokenClocks {
         let are_shared = (self.clockless_peer_until..self.peer_until).contains(&now.monotonic);
         let best = self.clocks.iter().min_by_key(|(_, clock)| {
             let unknown_for = clock.known_from.saturating_sub(clock.read(now));
-            (
-                clock.lacks_range(ttl, now),
-                are_shared.then_some(unknown_for),
-                clock.distance_to_wall(now),
-            )
+            (clock.lacks_range(ttl, now), are_shared.then_some(unknown_for), clock.distance_to_wall(now))
         });
         best.expect("`follow_wall_clock` has started a clock")
     }
@@ -244,18 +232,13 @@ mod tests {
     }
 
     fn accepts(clocks: &TokenClocks, expiry: Duration, now: Now) -> bool {
-        clocks
-            .deadline(expiry, now)
-            .is_some_and(|deadline| now.monotonic < deadline)
+        clocks.deadline(expiry, now).is_some_and(|deadline| now.monotonic < deadline)
     }
 
     #[test]
     fn a_token_lives_for_one_ttl_on_every_member_whatever_the_wall_clocks_do() {
-        let skews: [fn(u64) -> i64; 3] = [
-            |_| 0,
-            |_| 600,
-            |second| [0, -900, 400, 7][(second / 70 % 4) as usize],
-        ];
+        let skews: [fn(u64) -> i64; 3] =
+            [|_| 0, |_| 600, |second| [0, -900, 400, 7][(second / 70 % 4) as usize]];
         for first_ids in [[1, 100, 255], [5, 5, 5]] {
             let (mut members, mut tokens) = (first_ids.map(TokenClocks::new), Vec::new());
             for second in 0..1500 {
@@ -342,15 +325,7 @@ mod tests {
             let expiry = clocks.expiry(TTL, now);
             assert!(accepts(&clocks, expiry, now));
             let [reading_ms, first_ms, last_ms] = [u64::MAX; 3];
-            clocks.merge(
-                &[ClockReport {
-                    id: second as u32 + 128,
-                    reading_ms,
-                    first_ms,
-                    last_ms,
-                }],
-                now,
-            );
+            clocks.merge(&[ClockReport { id: second as u32 + 128, reading_ms, first_ms, last_ms }], now);
             assert!(clocks.report(now).len() <= CLOCKS_MAX);
         }
     }

@@ -41,12 +41,7 @@ impl Jwt {
         // ignored.
         (validation.validate_exp, validation.validate_aud) = (false, false);
         validation.required_spec_claims.clear();
-        let jwt = Self {
-            algorithm,
-            signing,
-            verifying,
-            validation,
-        };
+        let jwt = Self { algorithm, signing, verifying, validation };
         let probe = jwt.sign(&json!({}));
         if jwt.signing.is_some() && probe.is_none_or(|probe| jwt.claims(probe.as_bytes()).is_none()) {
             return Err("public and private keys don't match".to_owned());
@@ -88,22 +83,15 @@ impl Jwt {
             Some(seconds) => Duration::try_from_secs_f64(seconds.as_f64()?).ok(),
             None => Some(absent),
         };
-        let name = claims["username"]
-            .as_str()
-            .filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()))?;
+        let name = claims["username"].as_str().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()))?;
         let hash = match claims.get("binding") {
-            Some(claimed) => Some(
-                password_hash(auth, name)
-                    .filter(|hash| *claimed == binding(hash))?
-                    .clone(),
-            ),
+            Some(claimed) => {
+                Some(password_hash(auth, name).filter(|hash| *claimed == binding(hash))?.clone())
+            }
             None => None,
         };
         let verified = Verified {
-            actor: Actor {
-                name: name.into(),
-                revision: revision_of(&claims)?,
-            },
+            actor: Actor { name: name.into(), revision: revision_of(&claims)? },
             expires: time("exp", Duration::MAX)?,
             hash,
             key: None,

@@ -31,20 +31,13 @@ pub(super) fn load(
     }
     let what = format!("a PEM key for {algorithm:?} (RSA keys need at least 2048 bits)");
     let pair = read(private_key, &what, |file| {
-        Ok(pem::read(file)?
-            .iter()
-            .find_map(|block| key_pair(algorithm, &block.der)))
+        Ok(pem::read(file)?.iter().find_map(|block| key_pair(algorithm, &block.der)))
     })?;
     let public = read(public_key, &what, |file| {
-        Ok(pem::read(file)?
-            .iter()
-            .filter_map(public_bits)
-            .find(|bits| fits(algorithm, bits)))
+        Ok(pem::read(file)?.iter().filter_map(public_bits).find(|bits| fits(algorithm, bits)))
     })?;
     let (signing, derived) = pair.unzip();
-    let bits = public
-        .or(derived)
-        .ok_or("missing key data: neither pub-key nor priv-key is set")?;
+    let bits = public.or(derived).ok_or("missing key data: neither pub-key nor priv-key is set")?;
     let verifying = match family {
         AlgorithmFamily::Rsa => DecodingKey::from_rsa_der(&bits),
         AlgorithmFamily::Ec => DecodingKey::from_ec_der(&bits),
@@ -77,18 +70,12 @@ fn key_pair(algorithm: Algorithm, der: &[u8]) -> Option<(EncodingKey, Vec<u8>)> 
         _ => {
             let pkcs1 = unwrap_pkcs8(der).unwrap_or(der);
             let pair = RsaKeyPair::from_der(pkcs1).ok()?;
-            return Some((
-                EncodingKey::from_rsa_der(pkcs1),
-                pair.public_key().as_ref().to_vec(),
-            ));
+            return Some((EncodingKey::from_rsa_der(pkcs1), pair.public_key().as_ref().to_vec()));
         }
     };
     let pair = EcdsaKeyPair::from_private_key_der(curve, der).ok()?;
     let pkcs8 = pair.to_pkcs8v1().ok()?;
-    Some((
-        EncodingKey::from_ec_der(pkcs8.as_ref()),
-        pair.public_key().as_ref().to_vec(),
-    ))
+    Some((EncodingKey::from_ec_der(pkcs8.as_ref()), pair.public_key().as_ref().to_vec()))
 }
 
 /// Returns the third field of a PKCS #8 document, if the second is an algorithm identifier.

@@ -100,15 +100,9 @@ impl Tokens {
         let kind = match &settings.token {
             TokenKind::None => Kind::None,
             TokenKind::Simple => Kind::Simple,
-            TokenKind::Jwt {
-                sign_method,
-                public_key,
-                private_key,
-            } => Kind::Jwt(Box::new(Jwt::load(
-                sign_method,
-                public_key.as_deref(),
-                private_key.as_deref(),
-            )?)),
+            TokenKind::Jwt { sign_method, public_key, private_key } => {
+                Kind::Jwt(Box::new(Jwt::load(sign_method, public_key.as_deref(), private_key.as_deref())?))
+            }
         };
         Ok(Self {
             kind,
@@ -134,19 +128,14 @@ impl Tokens {
         }
         let token_key = new_token_key()?;
         let keyed = Arc::new(auth.with(AuthChange::SetTokenKey { token_key })?);
-        *local = Some(LocalKey {
-            keyless: auth.clone(),
-            keyed: keyed.clone(),
-        });
+        *local = Some(LocalKey { keyless: auth.clone(), keyed: keyed.clone() });
         Ok(keyed)
     }
 
     /// Returns the result of [`Tokens::with_local_key`] for `auth`, if there is one.
     fn local_key_of(&self, auth: &Auth) -> Option<Arc<Auth>> {
         let local = self.local.lock();
-        let known = local
-            .as_ref()
-            .filter(|known| std::ptr::eq(&*known.keyless, auth))?;
+        let known = local.as_ref().filter(|known| std::ptr::eq(&*known.keyless, auth))?;
         Some(known.keyed.clone())
     }
 
@@ -157,14 +146,11 @@ impl Tokens {
                 let expires = self.clocks.lock().expiry(self.ttl, now);
                 simple::issue(auth, name, expires).ok_or(ClientError::AuthFailed)
             }
-            (Kind::Jwt(jwt), Some(hash)) => jwt
-                .issue(name, hash, auth.revision(), now.wall + self.ttl)
-                .ok_or_else(|| {
-                    ClientError::other(
-                        Code::Unknown,
-                        "auth: token signing attempted with verify-only key",
-                    )
-                }),
+            (Kind::Jwt(jwt), Some(hash)) => {
+                jwt.issue(name, hash, auth.revision(), now.wall + self.ttl).ok_or_else(|| {
+                    ClientError::other(Code::Unknown, "auth: token signing attempted with verify-only key")
+                })
+            }
             _ => Err(ClientError::AuthFailed),
         }
     }
@@ -221,17 +207,13 @@ impl Tokens {
             Kind::Jwt(jwt) => jwt.verify(auth, token, now.wall),
         }?;
         self.accept(auth, &mut verified, now)?;
-        self.remembered
-            .lock()
-            .insert(token, verified.clone(), self.time(now));
+        self.remembered.lock().insert(token, verified.clone(), self.time(now));
         Some(verified)
     }
 
     /// Returns the keys that a member's removal has replaced, and whose tokens are still accepted.
     fn retired_keys<'a>(&self, auth: &'a Auth, now: Now) -> Vec<&'a Secret> {
-        self.retired
-            .lock()
-            .accepted(auth.retired_token_keys(), self.ttl, now.monotonic)
+        self.retired.lock().accepted(auth.retired_token_keys(), self.ttl, now.monotonic)
     }
 
     /// Starts the grace period of each key that `auth` has retired since the last call, and follows a step of
@@ -239,19 +221,14 @@ impl Tokens {
     ///
     /// Returns whether the peers should get a report immediately.
     pub(super) fn tick(&self, auth: &Auth, now: Now) -> bool {
-        self.retired
-            .lock()
-            .observe(auth.retired_token_keys(), now.monotonic);
+        self.retired.lock().observe(auth.retired_token_keys(), now.monotonic);
         self.clocks.lock().follow_wall_clock(self.ttl, now)
     }
 
     /// Returns this member's report for a peer.
     pub(super) fn report(&self, now: Now) -> TokenReport {
         let clocks = self.clocks.lock().report(now);
-        TokenReport {
-            clocks,
-            retired_keys: self.retired.lock().report(self.ttl, now.monotonic),
-        }
+        TokenReport { clocks, retired_keys: self.retired.lock().report(self.ttl, now.monotonic) }
     }
 
     /// Takes the report of a peer.

@@ -75,9 +75,9 @@ impl RetiredKeys {
         now: Duration,
     ) -> Vec<&'k Secret> {
         let is_accepted = |key: &&Secret| match self.periods.get(&fingerprint(key)) {
-            Some(grace) => grace
-                .length_max
-                .is_some_and(|length| micros(now) < grace.start + micros(length.min(ttl))),
+            Some(grace) => {
+                grace.length_max.is_some_and(|length| micros(now) < grace.start + micros(length.min(ttl)))
+            }
             None => self.observed.is_some(),
         };
         retired.iter().filter(is_accepted).collect()
@@ -174,10 +174,7 @@ mod tests {
         joined.merge(&voter.report(TTL, at(1100)), at(1));
         assert!(joined.accepted(&keys, at(5), at(1)).is_empty());
         voter.merge(&joined.report(at(5), at(11)), at(1110));
-        assert_eq!(
-            [1299, 1300].map(|second| voter.accepted(&keys, TTL, at(second)).len()),
-            [1, 0]
-        );
+        assert_eq!([1299, 1300].map(|second| voter.accepted(&keys, TTL, at(second)).len()), [1, 0]);
     }
 
     #[test]

@@ -56,10 +56,7 @@ pub(super) fn verify(auth: &Auth, key: &Secret, token: &[u8]) -> Option<Verified
     let hash = password_hash(auth, name)?;
     hmac::verify(&key_for(key, hash), content, mac).ok()?;
     Some(Verified {
-        actor: Actor {
-            name: name.into(),
-            revision,
-        },
+        actor: Actor { name: name.into(), revision },
         expires: Duration::from_millis(expires),
         hash: Some(hash.clone()),
         key: Some(key.clone()),

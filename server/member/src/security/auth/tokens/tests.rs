@@ -12,27 +12,17 @@ use serde_json::json;
 use super::*;
 
 fn at(seconds: u64) -> Now {
-    Now {
-        wall: Duration::from_secs(1_000_000 + seconds),
-        monotonic: Duration::from_secs(seconds),
-    }
+    Now { wall: Duration::from_secs(1_000_000 + seconds), monotonic: Duration::from_secs(seconds) }
 }
 
 fn enabled() -> Auth {
     let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
     let changes = [
-        AuthChange::UserAdd {
-            user: user.clone(),
-            hash: Some(Secret::new(b"first")),
-        },
+        AuthChange::UserAdd { user: user.clone(), hash: Some(Secret::new(b"first")) },
         AuthChange::UserGrantRole { user, role },
-        AuthChange::Enable {
-            token_key: new_token_key().ok(),
-        },
+        AuthChange::Enable { token_key: new_token_key().ok() },
     ];
-    changes
-        .into_iter()
-        .fold(Auth::default(), |auth, change| auth.with(change).unwrap())
+    changes.into_iter().fold(Auth::default(), |auth, change| auth.with(change).unwrap())
 }
 
 fn simple() -> Tokens {
@@ -54,10 +44,7 @@ fn jwt(
         public_key: file("public", public),
         private_key: file("private", private),
     };
-    Tokens::new(&AuthSettings {
-        token,
-        ..AuthSettings::default()
-    })
+    Tokens::new(&AuthSettings { token, ..AuthSettings::default() })
 }
 
 fn accepts(tokens: &Tokens, auth: &Auth, token: &str, seconds: u64) -> bool {
@@ -78,25 +65,14 @@ fn a_simple_token_lives_for_the_ttl_after_its_issue_or_its_last_use_on_a_member(
 fn a_remembered_simple_token_ends_with_the_password_or_the_switch() {
     let (auth, tokens) = (enabled(), simple());
     let token = tokens.issue(&auth, ROOT, at(0)).unwrap();
-    assert!(accepts(
-        &tokens,
-        &auth.with(AuthChange::RoleAdd { role: "r".into() }).unwrap(),
-        &token,
-        0
-    ));
+    assert!(accepts(&tokens, &auth.with(AuthChange::RoleAdd { role: "r".into() }).unwrap(), &token, 0));
     let (user, hash, token_key) = (ROOT.into(), Secret::default(), new_token_key().ok());
     let changed = auth.with(AuthChange::UserChangePassword { user, hash });
-    let enabled_again = auth
-        .with(AuthChange::Disable)
-        .unwrap()
-        .with(AuthChange::Enable { token_key });
+    let enabled_again = auth.with(AuthChange::Disable).unwrap().with(AuthChange::Enable { token_key });
     for later in [changed, enabled_again] {
         assert!(!accepts(&tokens, &later.unwrap(), &token, 0));
     }
-    assert!(
-        !accepts(&simple(), &enabled(), &token, 0),
-        "another cluster has another key"
-    );
+    assert!(!accepts(&simple(), &enabled(), &token, 0), "another cluster has another key");
 }
 
 fn with_password(auth: &Auth, hash: &[u8]) -> Auth {
@@ -109,10 +85,7 @@ fn a_token_of_a_copy_is_refused_once_the_passwords_differ() {
     let (auth, directory) = (enabled(), tempfile::tempdir().unwrap());
     // Their keys and their revisions are the same.
     let (original, copy) = (with_password(&auth, b"original"), with_password(&auth, b"copy"));
-    for tokens in [
-        simple(),
-        jwt(directory.path(), "HS256", None, Some("secret")).unwrap(),
-    ] {
+    for tokens in [simple(), jwt(directory.path(), "HS256", None, Some("secret")).unwrap()] {
         let token = tokens.issue(&copy, ROOT, at(0)).unwrap();
         assert!(!accepts(&tokens, &original, &token, 0));
         assert!(accepts(&tokens, &copy, &token, 0));
@@ -137,9 +110,7 @@ fn an_established_token_outlasts_the_key_but_not_its_user_or_its_lifetime() {
         let identity = tokens.verify_again(auth, token.as_bytes(), at(seconds), established);
         identity.is_some()
     };
-    let (stream, change) = (Established::default(), |auth: &Auth, change| {
-        auth.with(change).unwrap()
-    });
+    let (stream, change) = (Established::default(), |auth: &Auth, change| auth.with(change).unwrap());
     assert!(accepts_on(&stream, &auth, 0));
     let keyless = change(&auth, AuthChange::DiscardTokenKey);
     let token_key = new_token_key().unwrap();
@@ -152,10 +123,7 @@ fn an_established_token_outlasts_the_key_but_not_its_user_or_its_lifetime() {
     let token_key = new_token_key().ok();
     for void in [
         change(&rekeyed, AuthChange::UserChangePassword { user, hash }),
-        change(
-            &change(&rekeyed, AuthChange::Disable),
-            AuthChange::Enable { token_key },
-        ),
+        change(&change(&rekeyed, AuthChange::Disable), AuthChange::Enable { token_key }),
     ] {
         assert!(!accepts_on(&stream, &void, 400));
     }
@@ -197,10 +165,7 @@ fn a_remembered_simple_token_ends_with_its_key() {
 #[test]
 fn no_changed_or_truncated_token_is_accepted() {
     let (auth, directory) = (enabled(), tempfile::tempdir().unwrap());
-    for tokens in [
-        simple(),
-        jwt(directory.path(), "HS256", None, Some("secret")).unwrap(),
-    ] {
+    for tokens in [simple(), jwt(directory.path(), "HS256", None, Some("secret")).unwrap()] {
         let token = tokens.issue(&auth, ROOT, at(0)).unwrap().into_bytes();
         for place in 0..token.len() {
             let mut changed = token.clone();
@@ -218,12 +183,7 @@ fn no_changed_or_truncated_token_is_accepted() {
 fn remembered_tokens_are_bounded_and_expired_ones_make_room() {
     let (mut remembered, verified) = (
         Remembered::default(),
-        Verified {
-            actor: Actor::named("u"),
-            expires: at(1).wall,
-            hash: None,
-            key: None,
-        },
+        Verified { actor: Actor::named("u"), expires: at(1).wall, hash: None, key: None },
     );
     for number in 0..200_u8 {
         remembered.insert(&vec![number; 64 * 1024], verified.clone(), at(0).wall);
@@ -257,10 +217,7 @@ fn jwt_without_claims_or_of_another_algorithm_is_invalid() {
         json!({ "username": "root", "revision": 3, "nbf": at(1).wall.as_secs() }),
     ];
     for claims in &claims {
-        assert!(
-            !accepts(&tokens, &auth, &sign(Algorithm::HS256, claims), 0),
-            "{claims}"
-        );
+        assert!(!accepts(&tokens, &auth, &sign(Algorithm::HS256, claims), 0), "{claims}");
     }
 }
 
@@ -270,21 +227,13 @@ fn a_jwt_is_not_extended_by_use_and_is_outdated_by_any_change() {
     let tokens = jwt(directory.path(), "HS512", None, Some("secret")).unwrap();
     let token = tokens.issue(&auth, ROOT, at(0)).unwrap();
     let later = auth.with(AuthChange::RoleAdd { role: "r".into() }).unwrap();
-    let is_outdated = |auth| {
-        tokens
-            .verify(auth, token.as_bytes(), at(299))
-            .unwrap()
-            .is_outdated
-    };
+    let is_outdated = |auth| tokens.verify(auth, token.as_bytes(), at(299)).unwrap().is_outdated;
     assert_eq!((is_outdated(&auth), is_outdated(&later)), (false, true));
     assert!(!accepts(&tokens, &auth, &token, 300));
 }
 
 fn pem(label: &str, der: &[u8]) -> String {
-    format!(
-        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-        STANDARD.encode(der)
-    )
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
 }
 
 #[test]
@@ -293,56 +242,26 @@ fn jwt_keys_of_every_family_sign_and_their_public_halves_verify() {
     let rsa = aws_lc_rs::rsa::KeyPair::generate(aws_lc_rs::rsa::KeySize::Rsa2048).unwrap();
     let rsa = rcgen::KeyPair::from_pem(&pem("PRIVATE KEY", rsa.as_der().unwrap().as_ref())).unwrap();
     let generate = |algorithm| rcgen::KeyPair::generate_for(algorithm).unwrap();
-    let [p256, p384, ed25519] = [
-        &rcgen::PKCS_ECDSA_P256_SHA256,
-        &rcgen::PKCS_ECDSA_P384_SHA384,
-        &rcgen::PKCS_ED25519,
-    ]
-    .map(generate);
-    for (method, key) in [
-        ("RS256", &rsa),
-        ("PS512", &rsa),
-        ("ES256", &p256),
-        ("ES384", &p384),
-        ("EdDSA", &ed25519),
-    ] {
+    let [p256, p384, ed25519] =
+        [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519].map(generate);
+    for (method, key) in
+        [("RS256", &rsa), ("PS512", &rsa), ("ES256", &p256), ("ES384", &p384), ("EdDSA", &ed25519)]
+    {
         let load =
             |public: Option<&str>, private: Option<&str>| jwt(directory.path(), method, public, private);
-        let token = load(None, Some(&key.serialize_pem()))
-            .unwrap()
-            .issue(&auth, ROOT, at(0))
-            .unwrap();
-        let certificate = rcgen::CertificateParams::default()
-            .self_signed(key)
-            .unwrap()
-            .pem();
+        let token = load(None, Some(&key.serialize_pem())).unwrap().issue(&auth, ROOT, at(0)).unwrap();
+        let certificate = rcgen::CertificateParams::default().self_signed(key).unwrap().pem();
         for public in [key.public_key_pem(), certificate] {
             let verifier = load(Some(&public), None).unwrap();
             assert!(accepts(&verifier, &auth, &token, 0), "{method}");
-            assert!(
-                verifier
-                    .issue(&auth, ROOT, at(0))
-                    .unwrap_err()
-                    .text()
-                    .contains("verify-only")
-            );
+            assert!(verifier.issue(&auth, ROOT, at(0)).unwrap_err().text().contains("verify-only"));
         }
     }
     let other = generate(&rcgen::PKCS_ECDSA_P256_SHA256).public_key_pem();
     for (method, public, private, why) in [
-        (
-            "ES256",
-            Some(&*other),
-            Some(&*p256.serialize_pem()),
-            "don't match",
-        ),
+        ("ES256", Some(&*other), Some(&*p256.serialize_pem()), "don't match"),
         ("RS256", Some(&*other), None, "does not hold a PEM key"),
-        (
-            "ES384",
-            None,
-            Some(&*p256.serialize_pem()),
-            "does not hold a PEM key",
-        ),
+        ("ES384", None, Some(&*p256.serialize_pem()), "does not hold a PEM key"),
         ("RS256", None, None, "missing key data"),
         ("HS256", None, Some(""), "does not hold a secret"),
         ("none", None, Some("x"), "is not one of"),

@@ -48,15 +48,9 @@ fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, 
     }
     loop {
         let next = decide(&model.observe(&lost, waits > PATIENCE), &memory);
-        waits = if matches!(next, Next::Wait(_)) {
-            waits + 1
-        } else {
-            0
-        };
+        waits = if matches!(next, Next::Wait(_)) { waits + 1 } else { 0 };
         let is_new = waits < 4;
-        let fault = fault
-            .filter(|(number, _)| is_new && *number == decisions)
-            .map(|(_, fault)| fault);
+        let fault = fault.filter(|(number, _)| is_new && *number == decisions).map(|(_, fault)| fault);
         decisions += usize::from(is_new);
         assert!(decisions < 100 && waits < 2 * PATIENCE, "the run does not end");
         match next {
@@ -107,9 +101,7 @@ fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, 
 /// Runs the command towards `goal` as an operator does. `adopt` begins again if it has first returned to
 /// etcd.
 fn complete(model: &mut Model, goal: Server) -> End {
-    let is_resumed = !model
-        .observe(&[], false)
-        .is_ready_to_migrate(model.record.is_some());
+    let is_resumed = !model.observe(&[], false).is_ready_to_migrate(model.record.is_some());
     match run(model, goal, None).0 {
         End::Done(Server::Etcd, 0) if goal == Server::Kelson && is_resumed => run(model, goal, None).0,
         end => end,
@@ -139,19 +131,14 @@ fn after_each_fault(
     faults: impl Fn(usize) -> Vec<Fault>,
     check: impl Fn(Model, Fault, &str),
 ) {
-    for (shape, seed) in SHAPES
-        .into_iter()
-        .flat_map(|shape| (0..SEEDS).map(move |seed| (shape, seed)))
-    {
+    for (shape, seed) in SHAPES.into_iter().flat_map(|shape| (0..SEEDS).map(move |seed| (shape, seed))) {
         for goal in [Server::Kelson, Server::Etcd] {
             let mut before = cluster_before(goal, shape, seed);
             spoil(&mut before);
             let (_, decisions) = run(&mut before.clone(), goal, None);
-            for (number, fault) in (0..decisions).flat_map(|number| {
-                faults(before.hosts.len())
-                    .into_iter()
-                    .map(move |fault| (number, fault))
-            }) {
+            for (number, fault) in (0..decisions)
+                .flat_map(|number| faults(before.hosts.len()).into_iter().map(move |fault| (number, fault)))
+            {
                 let mut model = before.clone();
                 run(&mut model, goal, Some((number, fault)));
                 if model.random_below(2) == 0 {
@@ -172,9 +159,7 @@ fn interruptions(_machines: usize) -> Vec<Fault> {
 }
 
 fn losses(machines: usize) -> Vec<Fault> {
-    (0..machines)
-        .flat_map(|victim| [Fault::Loss(victim), Fault::Disconnection(victim)])
-        .collect()
+    (0..machines).flat_map(|victim| [Fault::Loss(victim), Fault::Disconnection(victim)]).collect()
 }
 
 /// Repairs all machines, and checks that either command leaves a cluster that serves with all writes.
@@ -191,11 +176,7 @@ fn either_command_ends_the_outage(model: &Model, case: &str) {
         }
         complete(&mut model, goal);
         settle(&mut model);
-        assert!(
-            model.server().is_some(),
-            "{case}, then towards {goal:?}: {:#?}",
-            model.hosts
-        );
+        assert!(model.server().is_some(), "{case}, then towards {goal:?}: {:#?}", model.hosts);
     }
 }
 
@@ -240,11 +221,7 @@ fn a_run_that_loses_a_minority_leaves_a_cluster_that_serves() {
         |mut model, _, case| {
             either_command_ends_the_outage(&model, case);
             settle(&mut model);
-            assert!(
-                model.hosts.len() == 1 || model.server().is_some(),
-                "{case}: {:#?}",
-                model.hosts
-            );
+            assert!(model.hosts.len() == 1 || model.server().is_some(), "{case}: {:#?}", model.hosts);
         },
     );
 }
@@ -254,28 +231,17 @@ const SPOILERS: [fn(&mut Model); 5] = [
     |model| model.hosts[0].broken = (model.server() == Some(Server::Etcd)).then_some(Server::Kelson),
     |model| {
         let is_kelsons = model.server() == Some(Server::Kelson);
-        model
-            .hosts
-            .iter_mut()
-            .for_each(|host| host.broken = is_kelsons.then_some(Server::Etcd));
+        model.hosts.iter_mut().for_each(|host| host.broken = is_kelsons.then_some(Server::Etcd));
     },
     |model| model.hosts[0].refuses_conversion = true,
-    |model| {
-        model
-            .hosts
-            .iter_mut()
-            .for_each(|host| host.refuses_conversion = true)
-    },
+    |model| model.hosts.iter_mut().for_each(|host| host.refuses_conversion = true),
     |model| model.hosts.iter_mut().for_each(|host| host.has_wrong_hash = true),
 ];
 
 #[test]
 fn a_server_or_a_conversion_that_fails_leaves_a_cluster_that_serves() {
     for (spoiler, spoil) in SPOILERS.into_iter().enumerate() {
-        for (shape, seed) in SHAPES
-            .into_iter()
-            .flat_map(|shape| (0..SEEDS).map(move |seed| (shape, seed)))
-        {
+        for (shape, seed) in SHAPES.into_iter().flat_map(|shape| (0..SEEDS).map(move |seed| (shape, seed))) {
             for goal in [Server::Kelson, Server::Etcd] {
                 let mut model = cluster_before(goal, shape, seed);
                 spoil(&mut model);
@@ -298,29 +264,18 @@ fn a_fault_during_the_undo_loses_nothing() {
         let faults = |machines| {
             [
                 interruptions(machines),
-                vec![
-                    Fault::Loss(0),
-                    Fault::Loss(machines - 1),
-                    Fault::Disconnection(machines / 2),
-                ],
+                vec![Fault::Loss(0), Fault::Loss(machines - 1), Fault::Disconnection(machines / 2)],
             ]
             .concat()
         };
-        after_each_fault(spoil, faults, |model, _, case| {
-            either_command_ends_the_outage(&model, case)
-        });
+        after_each_fault(spoil, faults, |model, _, case| either_command_ends_the_outage(&model, case));
     }
 }
 
 /// The faults of an etcd that starts, and must not count as a success.
 const UNFIT_ETCDS: [fn(&mut Model); 3] = [
     |model| model.hosts[0].starts_empty_etcd = true,
-    |model| {
-        model
-            .hosts
-            .iter_mut()
-            .for_each(|host| host.starts_empty_etcd = true)
-    },
+    |model| model.hosts.iter_mut().for_each(|host| host.starts_empty_etcd = true),
     |model| model.hosts[0].exceeds_etcds_quota = true,
 ];
 
@@ -373,10 +328,7 @@ fn an_empty_etcd_is_stopped_if_kelson_cannot_return() {
 fn a_wrong_hash_of_a_minority_keeps_kelson() {
     let mut model = cluster_before(Server::Kelson, (3, 0), 0);
     model.hosts[0].has_wrong_hash = true;
-    assert_eq!(
-        complete(&mut model.clone(), Server::Kelson),
-        End::Done(Server::Kelson, 1)
-    );
+    assert_eq!(complete(&mut model.clone(), Server::Kelson), End::Done(Server::Kelson, 1));
     model.hosts[1].has_wrong_hash = true;
     assert_eq!(complete(&mut model, Server::Kelson), End::Done(Server::Etcd, 0));
 }
@@ -391,12 +343,6 @@ fn an_outage_long_after_the_migration_makes_no_command_turn() {
             host.boot();
         }
         assert_eq!(complete(&mut model, goal), End::Refused);
-        assert_eq!(
-            model
-                .observe(&[], false)
-                .matching(|state| state.in_charge == Some(goal))
-                .len(),
-            3
-        );
+        assert_eq!(model.observe(&[], false).matching(|state| state.in_charge == Some(goal)).len(), 3);
     }
 }

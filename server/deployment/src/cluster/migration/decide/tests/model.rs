@@ -62,10 +62,7 @@ enum Change {
 
 impl Host {
     fn in_charge(&self) -> Option<Server> {
-        match (
-            self.is_kelson_enabled || self.running == Some(Server::Kelson),
-            self.is_etcd_blocked,
-        ) {
+        match (self.is_kelson_enabled || self.running == Some(Server::Kelson), self.is_etcd_blocked) {
             (true, _) => Some(Server::Kelson),
             (false, false) => Some(Server::Etcd),
             (false, true) => None,
@@ -83,10 +80,7 @@ impl Host {
             Change::EnableKelson(is_enabled) => self.is_kelson_enabled = is_enabled,
             Change::Stop(server) => drop(self.running.take_if(|running| *running == server)),
             Change::Start(server) => {
-                assert!(
-                    self.running.is_none_or(|running| running == server),
-                    "both servers run"
-                );
+                assert!(self.running.is_none_or(|running| running == server), "both servers run");
                 assert!(
                     server == Server::Kelson || self.files.format == Server::Etcd,
                     "etcd starts on Kelson's files"
@@ -94,10 +88,7 @@ impl Host {
                 self.running = (self.broken != Some(server)).then_some(server);
             }
         }
-        assert!(
-            self.is_etcd_blocked || !self.is_kelson_enabled,
-            "both servers can start"
-        );
+        assert!(self.is_etcd_blocked || !self.is_kelson_enabled, "both servers can start");
     }
 
     pub(super) fn boot(&mut self) {
@@ -130,11 +121,7 @@ impl Host {
     /// Does what `kelson leave` does, with `export` as its file.
     fn convert(&mut self, export: Option<&Entries>) -> Result<Outcome, String> {
         assert!(self.running.is_none(), "a running member is converted");
-        let own = self
-            .kelsons_files()
-            .filter(|_| !self.refuses_conversion)
-            .ok_or("refused")?
-            .clone();
+        let own = self.kelsons_files().filter(|_| !self.refuses_conversion).ok_or("refused")?.clone();
         if let (Log::Unused, None, Some((etcds, _))) = (self.log(), export, &own.kept) {
             self.files = (**etcds).clone();
             return Ok(Outcome::Done);
@@ -145,12 +132,8 @@ impl Host {
         }
         let mut digest = DefaultHasher::new();
         (&entries, own.cluster).hash(&mut digest);
-        self.files = Files {
-            format: Server::Etcd,
-            cluster: digest.finish(),
-            entries,
-            kept: Some((Box::new(own), 0)),
-        };
+        self.files =
+            Files { format: Server::Etcd, cluster: digest.finish(), entries, kept: Some((Box::new(own), 0)) };
         Ok(Outcome::Done)
     }
 }
@@ -187,12 +170,7 @@ impl Model {
             is_etcd_blocked: false,
             is_kelson_enabled: false,
             running: Some(Server::Etcd),
-            files: Files {
-                format: Server::Etcd,
-                cluster: 1,
-                entries: Vec::new(),
-                kept: None,
-            },
+            files: Files { format: Server::Etcd, cluster: 1, entries: Vec::new(), kept: None },
         };
         Self {
             hosts: (0..voters + learners).map(host).collect(),
@@ -231,17 +209,11 @@ impl Model {
                     && (host.files.format, host.files.cluster) == (own.files.format, own.files.cluster)
             })
         };
-        self.hosts
-            .iter()
-            .map(peers_of)
-            .find(|peers| self.is_quorum(peers))
-            .unwrap_or_default()
+        self.hosts.iter().map(peers_of).find(|peers| self.is_quorum(peers)).unwrap_or_default()
     }
 
     pub(super) fn server(&self) -> Option<Server> {
-        self.serving()
-            .first()
-            .map(|index| self.hosts[*index].files.format)
+        self.serving().first().map(|index| self.hosts[*index].files.format)
     }
 
     /// Lets some time pass, in which members may convert their data, and the client may write.
@@ -269,10 +241,8 @@ impl Model {
             Some(files.entries[..files.kept.as_ref().filter(|_| files.format == Server::Kelson)?.1].to_vec())
         });
         let are_all_waiting = voters.len() == self.hosts.iter().filter(|host| host.is_voter).count();
-        let newest = files
-            .map(|files| files.entries.clone())
-            .max_by_key(position)
-            .filter(|_| are_all_waiting);
+        let newest =
+            files.map(|files| files.entries.clone()).max_by_key(position).filter(|_| are_all_waiting);
         if let Some(entries) = adopted.or(newest) {
             self.hosts[index].files = Files {
                 format: Server::Kelson,
@@ -286,19 +256,11 @@ impl Model {
     /// Appends an entry, and replicates it to some members.
     fn write(&mut self) {
         let members = self.serving();
-        let voters = members
-            .iter()
-            .copied()
-            .filter(|index| self.hosts[*index].is_voter);
+        let voters = members.iter().copied().filter(|index| self.hosts[*index].is_voter);
         let Some(leader) = voters.max_by_key(|index| position(&self.hosts[*index].files.entries)) else {
             return self.leader = None;
         };
-        let Files {
-            format,
-            cluster,
-            mut entries,
-            ..
-        } = self.hosts[leader].files.clone();
+        let Files { format, cluster, mut entries, .. } = self.hosts[leader].files.clone();
         if self.leader.replace((leader, format, cluster)) != Some((leader, format, cluster)) {
             self.term += 1;
         }
@@ -306,10 +268,8 @@ impl Model {
         assert!(self.acknowledged.iter().all(has), "an acknowledged write is lost");
         self.entry_count += 1;
         entries.push((self.term, self.entry_count));
-        let receivers: Vec<_> = members
-            .into_iter()
-            .filter(|index| *index == leader || self.random_below(3) > 0)
-            .collect();
+        let receivers: Vec<_> =
+            members.into_iter().filter(|index| *index == leader || self.random_below(3) > 0).collect();
         for index in &receivers {
             let files = &mut self.hosts[*index].files;
             files.entries.clone_from(&entries);
@@ -366,10 +326,7 @@ impl Model {
                 has_exited,
             }
         };
-        World {
-            machines: self.hosts.iter().enumerate().map(machine).collect(),
-            is_stalled,
-        }
+        World { machines: self.hosts.iter().enumerate().map(machine).collect(), is_stalled }
     }
 
     /// Carries out `step` on one machine. If it `is_cut_short`, only some of its changes happen.
@@ -414,24 +371,14 @@ impl Model {
                     "etcd stops before all checks have passed"
                 );
                 assert!(self.hosts[index].is_prepared);
-                &[
-                    BlockEtcd,
-                    Stop(Server::Etcd),
-                    EnableKelson(true),
-                    Start(Server::Kelson),
-                ]
+                &[BlockEtcd, Stop(Server::Etcd), EnableKelson(true), Start(Server::Kelson)]
             }
             Step::Halt | Step::StopMismatched => {
                 assert!(
                     self.server() != Some(Server::Etcd) || !self.serving().contains(&index),
                     "a member of a serving etcd is halted"
                 );
-                &[
-                    BlockEtcd,
-                    EnableKelson(false),
-                    Stop(Server::Kelson),
-                    Stop(Server::Etcd),
-                ]
+                &[BlockEtcd, EnableKelson(false), Stop(Server::Kelson), Stop(Server::Etcd)]
             }
             Step::StartEtcd => {
                 let cluster = host.files.cluster;
@@ -446,19 +393,11 @@ impl Model {
                 &[EnableKelson(false), UnblockEtcd, Start(Server::Etcd)]
             }
         };
-        let count = if is_cut_short {
-            self.random_below(changes.len() + 1)
-        } else {
-            changes.len()
-        };
+        let count = if is_cut_short { self.random_below(changes.len() + 1) } else { changes.len() };
         for change in &changes[..count] {
             self.hosts[index].apply(*change);
             self.pass_time();
         }
-        if is_cut_short {
-            Err("no route".to_owned())
-        } else {
-            Ok(Outcome::Done)
-        }
+        if is_cut_short { Err("no route".to_owned()) } else { Ok(Outcome::Done) }
     }
 }
