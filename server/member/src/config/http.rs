@@ -1,6 +1,7 @@
 //! The settings for plain HTTP on the client listeners: the JSON gateway, the status page, CORS and the host
 //! whitelist.
 
+use super::diagnostics::Note;
 use super::flags::merge::Values;
 use super::urls::Url;
 
@@ -20,11 +21,23 @@ pub struct HttpSettings {
 }
 
 impl HttpSettings {
-    pub(super) fn new<'a>(values: &Values, advertised: impl Iterator<Item = &'a Url>) -> Self {
+    pub(super) fn new<'a>(
+        values: &Values,
+        advertised: impl Iterator<Item = &'a Url>,
+        notes: &mut Vec<Note>,
+    ) -> Self {
+        let origins = AllowList::parse(&values.text("cors"));
+        for entry in origins.names.iter().filter(|entry| !can_match_an_origin(entry)) {
+            notes.push(Note::WithoutEffect {
+                setting: format!("--cors={entry}"),
+                reason: "an origin is a scheme, a host and an optional port, such as https://ui.example:8443, \
+                         without a path or a wildcard",
+            });
+        }
         Self {
             gateway: values.bool("enable-grpc-gateway"),
             status_page: values.bool("enable-status-page"),
-            origins: AllowList::parse(&values.text("cors")),
+            origins,
             hosts: AllowList::parse(&values.text("host-whitelist")),
             advertised_hosts: advertised.map(|url| url.host().to_owned()).collect(),
         }
@@ -40,6 +53,14 @@ impl HttpSettings {
             settings.advertised_hosts.append(&mut settings.hosts.names);
         }
         settings
+    }
+}
+
+/// Whether `entry` of `--cors` can match the `Origin` of a request. A sandboxed page sends `null`.
+fn can_match_an_origin(entry: &str) -> bool {
+    match entry.split_once("://") {
+        Some((_, authority)) => !authority.trim_end_matches('/').contains(['/', '*']),
+        None => entry == "*" || entry == "null",
     }
 }
 

@@ -342,6 +342,19 @@ fn defaults_may_be_spelt_out() {
 }
 
 #[test]
+fn an_origin_that_no_browser_sends_is_named_in_the_log() {
+    let notes = |origins: &str| loaded(&format!("--name m --data-dir d --cors={origins}")).1;
+    assert_eq!(notes("https://a.example,http://[::1]:3000/,null,app://ui"), []);
+    for origin in ["ui.example", "localhost:3000", "https://*.example", "https://ui.example/app"] {
+        let notes = notes(&format!("https://a.example,{origin}"));
+        assert!(
+            matches!(&notes[..], [Note::WithoutEffect { setting, .. }] if *setting == format!("--cors={origin}")),
+            "{notes:?}"
+        );
+    }
+}
+
+#[test]
 fn settings_without_effect_are_named_in_the_log() {
     let notes = loaded("--name m --data-dir d --max-snapshots 7 --backend-bbolt-freelist-type array --v").1;
     let settings: Vec<String> = notes

@@ -81,7 +81,7 @@ pub(super) fn config(
         }
     }
     let data_dir = data_dir(values, &name, notes);
-    let http = HttpSettings::new(values, advertise.client.iter().chain(&advertise.peer));
+    let http = HttpSettings::new(values, advertise.client.iter().chain(&advertise.peer), notes);
     let cluster = cluster(values, &name, advertise.peer)?;
     let mut config = Config {
         data_dir,

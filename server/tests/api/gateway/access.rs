@@ -41,9 +41,10 @@ async fn a_page_of_another_origin_is_refused_unless_it_is_listed() {
     let cluster = Cluster::fresh(1, &["--cors=https://ui.example:443"]).await;
     for origin in ["https://news.example", "http://localhost:3000", "http://ui.example", "null"] {
         let origin = format!("Origin: {origin}");
-        for target in ["POST /v3/kv/put", "OPTIONS /v3/kv/put", "GET /status/json"] {
+        for target in ["POST /v3/kv/put", "OPTIONS /v3/kv/put", "GET /status/json", "OPTIONS /status/login"] {
             assert_eq!(status(&cluster, target, &[&origin]).await, 403, "{origin}: {target}");
         }
+        assert_eq!(status(&cluster, "POST /status/login", &[&origin, "Content-Type: text/plain"]).await, 415);
         assert_eq!(websocket_status(&cluster, &[&origin]).await, 403, "{origin}");
     }
     // The page has the same name and port, but another scheme.
@@ -80,11 +81,24 @@ async fn by_default_a_browser_needs_the_members_own_name_and_origin() {
             assert_eq!(status(&cluster, target, &[SERVICE, mark]).await, 421, "{mark}: {target}");
         }
     }
-    // Deno's `fetch` sends only a language. A browser's POST has an origin too.
-    for (target, expected) in
-        [("GET /status/json", 421), ("GET /debug/vars", 421), ("POST /v3/kv/put", 200), ("GET /version", 200)]
-    {
-        assert_eq!(status(&cluster, target, &[SERVICE, "Accept-Language: *"]).await, expected, "{target}");
+    // A browser's GET has no origin. The last two are Firefox's `fetch` and `XMLHttpRequest`, imitating Node.
+    for marks in [
+        ["User-Agent: curl", "Accept: */*", "Accept-Language: en"],
+        ["User-Agent: node", "Accept-Language: *", "Priority: u=4"],
+        ["Accept-Language: *", "Accept-Encoding: gzip, deflate", "Connection: keep-alive"],
+    ] {
+        for (target, expected) in [
+            ("GET /status/json", 421),
+            ("GET /debug/vars", 421),
+            ("POST /v3/kv/put", 200),
+            ("GET /version", 200),
+        ] {
+            assert_eq!(
+                status(&cluster, target, &[&[SERVICE], &marks[..]].concat()).await,
+                expected,
+                "{target}"
+            );
+        }
     }
     assert_eq!(websocket_status(&cluster, &[BROWSER, SERVICE, SERVICE_ORIGIN]).await, 421);
     for host in ["localhost.example", "127.0.0.1.example:2379"] {
@@ -105,6 +119,7 @@ async fn programs_are_served_under_any_name_and_with_any_content_type() {
         &["User-Agent: Patroni/4.0.4 Python/3.11.2 Linux", "Accept-Encoding: identity"],
         &["User-Agent: lua-resty-http/0.17.2 (Lua) ngx_lua/10026", "Content-Type: text/plain"],
         &["User-Agent: node", "Accept-Language: *", "Sec-Fetch-Mode: cors"],
+        &["User-Agent: node", "Accept-Language: *"],
         &["User-Agent: Mozilla/5.0 (Windows NT 10.0; en-US) PowerShell/7.4.6"],
         &["User-Agent: Mozilla/5.0 (compatible; monitor/1.0)"],
         &["User-Agent: kube-probe/1.33"],

@@ -42,7 +42,8 @@ impl Browser {
         Self::start_for("127.0.0.1").await
     }
 
-    /// As [`Browser::start`], for pages at `host`. The browser can reach no other.
+    /// As [`Browser::start`], for pages at `host`. The browser can reach no other, except that every name
+    /// below `.test` is 127.0.0.1.
     pub async fn start_for(host: &str) -> Option<Self> {
         let program = std::env::var_os("KELSON_BROWSER").or_else(|| {
             let path = std::env::var_os("PATH")?;
@@ -62,7 +63,7 @@ impl Browser {
             .arg(program)
             .args(FLAGS)
             .arg(format!("--user-data-dir={}", profile.path().display()))
-            .arg(format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {host}"))
+            .arg(format!("--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE {host}"))
             .args(is_root.then_some("--no-sandbox"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

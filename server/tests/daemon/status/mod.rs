@@ -8,6 +8,7 @@ mod doctor;
 #[cfg(target_os = "linux")]
 mod faults;
 mod load;
+mod names;
 mod outages;
 mod page;
 mod serve;

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Version, header};
 
 use super::{Reply, is_health_path, plain_text};
 use crate::base::key_text::bounded;
@@ -17,6 +17,7 @@ use crate::config::http::{AllowList, HttpSettings};
 /// How a browser rates the relation between a page and the URL that it requests. A page cannot set it.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+const PRIORITY: HeaderName = HeaderName::from_static("priority");
 
 /// How a client has reached a listener.
 pub(crate) struct Arrival {
@@ -36,7 +37,18 @@ pub(crate) fn refuse<B>(settings: &HttpSettings, arrival: &Arrival, request: &Re
     {
         return Some(refusal);
     }
+    if is_safe_from_any_origin(request) {
+        return None;
+    }
     refuse_origin(&settings.origins, arrival, request)
+}
+
+/// Whether `request` asks for a file of the status page, or is its login. A browser sends `Origin` with
+/// these, which differs from `Host` behind a proxy. The files hold no data, and the login accepts only JSON,
+/// which another origin can send only after a preflight that is refused.
+fn is_safe_from_any_origin<B>(request: &Request<B>) -> bool {
+    let name = request.uri().path().strip_prefix("/status/");
+    name.is_some_and(|name| name != "json") && request.method() != Method::OPTIONS
 }
 
 /// Whether `request` is the call of a gRPC library, for which `origin` is ordinary metadata. A browser sends
@@ -87,17 +99,33 @@ fn refuse_host<B>(settings: &HttpSettings, request: &Request<B>) -> Option<Reply
 /// that a page cannot remove count too.
 fn is_from_browser<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
-    // A browser sends its origin with every other method, and the version is no secret.
-    let may_lack_origin = request.method().is_safe() && request.uri().path() != "/version";
     let agent = headers.get(header::USER_AGENT).map(text_of).unwrap_or_default();
     // PowerShell and monitoring services also call themselves Mozilla.
     let is_imitation = agent.contains("PowerShell/") || agent.contains("(compatible;");
-    (agent.starts_with("Mozilla/") && !is_imitation)
-        // WebSocket libraries send an origin too. A page cannot change the headers of a WebSocket.
-        || (headers.contains_key(header::ORIGIN) && !headers.contains_key(header::UPGRADE))
-        || headers.contains_key(FETCH_SITE)
-        // Deno's `fetch` sends a language, and Node's a mode too. A browser sends no mode without a site.
-        || (may_lack_origin && headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key(FETCH_MODE))
+    if (agent.starts_with("Mozilla/") && !is_imitation) || headers.contains_key(FETCH_SITE) {
+        return true;
+    }
+    // A page cannot change the headers of a WebSocket, and libraries send an origin and a language too.
+    if headers.contains_key(header::UPGRADE) {
+        return false;
+    }
+    // A browser sends its origin with every other method, and the version is no secret.
+    let may_lack_origin = request.method().is_safe() && request.uri().path() != "/version";
+    headers.contains_key(header::ORIGIN) || (may_lack_origin && has_browser_language(headers))
+}
+
+/// Whether a browser may have added the `Accept-Language` in `headers`. A browser sends no mode without a
+/// site.
+///
+/// The `fetch` of Node and of Deno sends `*`. Firefox lets a page do the same, but still shows in what no
+/// page can change: it sends `Connection` after `Accept-Encoding`, and a priority with each `fetch`.
+fn has_browser_language(headers: &HeaderMap) -> bool {
+    let Some(language) = headers.get(header::ACCEPT_LANGUAGE) else {
+        return false;
+    };
+    let mut after_encoding = headers.keys().skip_while(|name| **name != header::ACCEPT_ENCODING);
+    let is_firefox = after_encoding.any(|name| name == header::CONNECTION) || headers.contains_key(PRIORITY);
+    (language != "*" || is_firefox) && !headers.contains_key(FETCH_MODE)
 }
 
 fn refuse_origin<B>(origins: &AllowList, arrival: &Arrival, request: &Request<B>) -> Option<Reply> {
