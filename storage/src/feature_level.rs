@@ -9,7 +9,7 @@ use std::fmt;
 pub const CLUSTER_VERSION: &str = "3.7.0";
 
 /// The cluster version that marks a downgrade to the previous release. Its patch number is the level at which
-/// it holds the cluster. That release preserves it, and takes it for API version 3.7.
+/// it holds the cluster.
 pub const DOWNGRADE_MARKER: &str = "3.7.4";
 
 /// A set of commands, apply rules and formats. Each level includes those below it.
@@ -28,7 +28,7 @@ pub enum FeatureLevel {
 }
 
 impl FeatureLevel {
-    /// The highest level of the previous release. Every peer supports it, so any member raises a cluster to
+    /// The highest level of the previous release. Every peer supports it, so the leader raises a cluster to
     /// it, and a downgrade holds the cluster there.
     pub const BASELINE: Self = Self::Four;
 

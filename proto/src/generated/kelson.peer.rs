@@ -34,15 +34,12 @@ pub struct Hello {
     /// from the dialer: where it is listening, which may differ from the membership
     #[prost(string, repeated, tag = "21")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// always set and never read: without it, 0.10 takes an Alive frame for an error
-    #[prost(bool, tag = "32")]
-    pub has_keepalives: bool,
     #[prost(message, optional, tag = "33")]
     pub history: ::core::option::Option<HistoryReport>,
     /// the dialer has tried a source address instead of a URL, and may have reached another member
     #[prost(bool, tag = "34")]
     pub is_guess: bool,
-    /// the sender's version of Kelson; 0.10 sends none
+    /// the sender's version of Kelson; a peer that sends none is too old
     #[prost(string, tag = "35")]
     pub release: ::prost::alloc::string::String,
 }
@@ -433,9 +430,6 @@ pub struct AdoptionReply {
     /// waiting only: the voters according to its etcd data, ascending
     #[prost(uint64, repeated, tag = "5")]
     pub voters: ::prost::alloc::vec::Vec<u64>,
-    /// set while waiting and never read: without it, 0.10 skips the comparison of the data
-    #[prost(bool, tag = "16")]
-    pub is_supported: bool,
     /// the log position to which the sender has tried to bring its data
     #[prost(message, optional, tag = "17")]
     pub at: ::core::option::Option<LogId>,

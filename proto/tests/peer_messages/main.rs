@@ -1,6 +1,6 @@
 //! Checks that each peer message has the bytes that the previous release sends and reads.
 //!
-//! A line of `0.10.0.txt` has a name, and the hexadecimal bytes that the encoders of that release produce for
+//! A line of `0.11.0.txt` has a name, and the hexadecimal bytes that the encoders of that release produce for
 //! the message below. Never change a line. Give a new field its default here, which has no bytes.
 
 use std::fmt::Debug;
@@ -11,7 +11,7 @@ use kelson_proto::peer::*;
 use prost::Message;
 
 fn recorded(name: &str) -> Bytes {
-    let mut lines = include_str!("0.10.0.txt").lines().map(str::split_whitespace);
+    let mut lines = include_str!("0.11.0.txt").lines().map(str::split_whitespace);
     let hex = lines.find_map(|mut words| (words.next() == Some(name)).then(|| words.next().unwrap_or("")));
     let hex = hex.expect("the message is recorded");
     let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("the line is hexadecimal");
@@ -20,6 +20,15 @@ fn recorded(name: &str) -> Bytes {
 
 fn assert_bytes<M: Message + Default + PartialEq + Debug>(name: &str, message: &M) {
     assert_eq!(message.encode_to_vec(), recorded(name), "{name}");
+    assert_eq!(M::decode(recorded(name)).as_ref(), Ok(message), "{name}");
+}
+
+/// As [`assert_bytes`], for a message with a `field` that the previous release sends and never reads.
+fn assert_bytes_without<M: Message + Default + PartialEq + Debug>(field: &[u8], name: &str, message: &M) {
+    let mut bytes = recorded(name).to_vec();
+    let at = bytes.windows(field.len()).position(|window| window == field).expect("the field is recorded");
+    bytes.drain(at..at + field.len());
+    assert_eq!(message.encode_to_vec(), bytes, "{name}");
     assert_eq!(M::decode(recorded(name)).as_ref(), Ok(message), "{name}");
 }
 
@@ -103,7 +112,8 @@ fn zero_health() -> Option<HealthReport> {
 
 #[test]
 fn the_handshake_and_the_reports_keep_their_bytes() {
-    assert_bytes(
+    assert_bytes_without(
+        b"\x80\x02\x01",
         "Hello",
         &Hello {
             cluster_id: 1,
@@ -125,7 +135,6 @@ fn the_handshake_and_the_reports_keep_their_bytes() {
             membership_at: id(19, 20),
             membership: "members".into(),
             urls: urls(),
-            has_keepalives: true,
             history: history(),
             is_guess: true,
             release: String::new(),
@@ -282,7 +291,8 @@ fn joining_and_adoption_keep_their_bytes() {
         },
     );
     assert_bytes("AdoptionRequest", &AdoptionRequest { entries_after: Some(0) });
-    assert_bytes(
+    assert_bytes_without(
+        b"\x80\x01\x01",
         "AdoptionReply",
         &AdoptionReply {
             cluster_id: 1,
@@ -290,7 +300,6 @@ fn joining_and_adoption_keep_their_bytes() {
             is_waiting: true,
             log_end: id(4, 5),
             voters: vec![2, 6],
-            is_supported: true,
             at: id(17, 18),
             content: Some(0),
             state: Some(19),

@@ -17,7 +17,7 @@ use crate::codec::invalid;
 use crate::network::connection::{Connection, own_hello};
 use crate::network::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use crate::network::http::first_frame;
-use crate::network::release::{OlderPeer, announced, is_too_old};
+use crate::network::release::OlderPeer;
 use crate::network::transport::{Listener, Reader, Transport, Writer};
 
 /// Most connections that [`Standby::respond`] serves concurrently. The others wait in the listen backlog.
@@ -113,13 +113,8 @@ pub(crate) async fn greet(transport: &dyn Transport, url: &str) -> io::Result<(C
     connection.writer.put(Kind::Hello, &own_hello(Purpose::Join as u32));
     connection.writer.flush().await?;
     let answer: peer::Hello = connection.reader.require().await?.expect(Kind::Hello)?;
-    if is_too_old(announced(&answer)) {
-        return Err(io::Error::other(OlderPeer {
-            cluster_id: answer.cluster_id,
-            release: announced(&answer).to_owned(),
-            peer: format!("member {:x}", answer.from),
-            own: "this member".to_owned(),
-        }));
+    if let Some(refusal) = OlderPeer::that_sent(&answer) {
+        return Err(io::Error::other(refusal));
     }
     if !answer.refusal.is_empty() {
         return Err(invalid(format!("it refused: {}", answer.refusal)));

@@ -1,8 +1,8 @@
 //! [`LevelKeeper`]: the task that raises the feature level, and logs its changes.
 //!
-//! Any member brings the cluster to [`FeatureLevel::BASELINE`], whichever members are down, and first ends a
-//! downgrade to a lower level. The leader alone would not do, because it may run the previous release. Only
-//! the leader goes further, once every member supports the higher level, and sets the history id.
+//! The leader brings the cluster to [`FeatureLevel::BASELINE`], whichever members are down, and first ends a
+//! downgrade to a lower level. It goes further once every member supports the higher level, and then sets the
+//! history id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,19 +33,15 @@ impl LevelKeeper {
     pub(crate) async fn run(mut self) {
         let mut contacts = self.context.directory.contacts();
         let mut logged = (self.store.feature_level(), false);
-        let mut has_waited = false;
         loop {
-            let leader = self.leadership.borrow_and_update().leader;
-            let leads = leader == self.context.id;
+            let leads = self.leadership.borrow_and_update().leader == self.context.id;
             contacts.mark_unchanged();
             self.log_changes(&mut logged);
-            // A follower leaves the first attempt to the leader. A second proposal would be harmless.
-            let is_its_turn = leads || (has_waited && leader != 0);
             // The applied state may be outdated, so the decision is repeated after a barrier.
-            if is_its_turn
-                && self.wanted(leads).is_some()
+            if leads
+                && self.wanted().is_some()
                 && self.forwarder.read_index().await.is_ok()
-                && let Some(command) = self.wanted(leads)
+                && let Some(command) = self.wanted()
             {
                 let proposal = self.forwarder.propose(command, ResponseReads::Skip, None);
                 match proposal.await {
@@ -57,15 +53,12 @@ impl LevelKeeper {
                     }
                 }
             }
-            has_waited = tokio::select! {
+            tokio::select! {
                 biased;
-                changed = self.leadership.changed() => match changed {
-                    Ok(()) => false,
-                    Err(_) => return,
-                },
-                _ = contacts.changed(), if leads => false,
-                () = tokio::time::sleep(CHECK_EVERY) => true,
-            };
+                changed = self.leadership.changed() => if changed.is_err() { return },
+                _ = contacts.changed(), if leads => {}
+                () = tokio::time::sleep(CHECK_EVERY) => {}
+            }
         }
     }
 
@@ -86,12 +79,9 @@ impl LevelKeeper {
     }
 
     /// Returns the next command to propose, if the cluster version, the level or the history id must change.
-    fn wanted(&self, leads: bool) -> Option<Command> {
+    fn wanted(&self) -> Option<Command> {
         if let Some(step) = step_to_baseline(&self.store) {
             return Some(step);
-        }
-        if !leads {
-            return None;
         }
         match self.higher_level() {
             Some(level) => Some(Command::SetFeatureLevel { level }),

@@ -141,7 +141,6 @@ pub(crate) fn own_hello(purpose: u32) -> peer::Hello {
         version: PROTOCOL_VERSION,
         purpose,
         feature_level_max: FeatureLevel::MAX.number(),
-        has_keepalives: true,
         release: RELEASE.to_owned(),
         ..peer::Hello::default()
     }

@@ -1,6 +1,6 @@
 //! [`Directory`]: who this member's peers are, where they listen, and which of them are connected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::bulletin::BulletinSlot;
-use super::older_peers::OlderPeers;
 use super::peer_status::PeerStatuses;
 use crate::codec::{decode_membership, encode_membership, log_id_message, log_id_of};
 use crate::config::NodeConfig;
@@ -50,7 +49,8 @@ pub(crate) struct Directory {
     /// The versions and progress of the peers.
     pub(crate) statuses: PeerStatuses,
     pub(crate) bulletin: BulletinSlot,
-    pub(crate) older_peers: OlderPeers,
+    /// The peers that were logged as too old.
+    pub(crate) older_peers: Mutex<BTreeSet<u64>>,
 }
 
 impl Directory {
@@ -65,7 +65,7 @@ impl Directory {
             heard: watch::Sender::new(None),
             statuses: PeerStatuses::new(store.clone()),
             bulletin: BulletinSlot::default(),
-            older_peers: OlderPeers::default(),
+            older_peers: Mutex::default(),
             store,
             contacts: watch::Sender::default(),
             failures: Mutex::default(),

@@ -4,11 +4,16 @@ use std::io;
 
 use kelson_proto::peer;
 
+use super::peer_status::RELEASE_CHARS_MAX;
+
 /// This release.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// The oldest release that a peer may run.
 pub const PREVIOUS_RELEASE: &str = "0.11.0";
+
+/// The release of a peer whose hello names none.
+const UNNAMED_RELEASE: &str = "0.10.0 or earlier";
 
 /// Words that only the refusal of an older peer has.
 pub const REFUSAL_WORDS: &str = "a cluster may mix only adjacent releases";
@@ -30,16 +35,6 @@ pub fn skips_a_release(one: &str, other: &str) -> bool {
     both.is_some_and(|(one, other)| one.0 == other.0 && one.1.abs_diff(other.1) > 1)
 }
 
-/// Returns the release of the sender of `hello`. It is empty for 0.4.0 to 0.10.0, which send the same hello.
-pub(crate) fn announced(hello: &peer::Hello) -> &str {
-    match hello.feature_level_max {
-        0 | 1 => "0.1.0",
-        2 => "0.2.0",
-        3 => "0.3.0",
-        _ => &hello.release,
-    }
-}
-
 /// The error of a connection to a member whose release is too old. Start scripts act on etcd's texts about
 /// mismatched ids, so the message must have none of those. The status page cuts it at 256 bytes.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +53,17 @@ pub struct OlderPeer {
 }
 
 impl OlderPeer {
+    /// Returns the refusal of the member that sent `hello`, if its release is too old.
+    pub(crate) fn that_sent(hello: &peer::Hello) -> Option<Self> {
+        let release = if hello.release.is_empty() { UNNAMED_RELEASE } else { &hello.release };
+        is_too_old(release).then(|| Self {
+            cluster_id: hello.cluster_id,
+            release: release.chars().take(RELEASE_CHARS_MAX).collect(),
+            peer: format!("member {:x}", hello.from),
+            own: "this member".to_owned(),
+        })
+    }
+
     /// Returns the refusal in `error`, if it is one. Unlike other errors, it proves that the member runs.
     pub fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
@@ -76,7 +82,7 @@ mod tests {
 
     #[test]
     fn only_a_version_before_the_previous_release_is_too_old() {
-        for release in ["0.1.0", "0.9.0", "0.9.12-rc.1"] {
+        for release in ["0.1.0", "0.9.0", "0.9.12-rc.1", UNNAMED_RELEASE] {
             assert!(is_too_old(release), "{release}");
         }
         for release in [PREVIOUS_RELEASE, RELEASE, "0.100.0", "1.0.0", "", "0", "unknown"] {

@@ -17,7 +17,6 @@ use crate::health::EXCHANGE_EVERY;
 use crate::network::connection::PeerContext;
 use crate::network::frame::Kind;
 use crate::network::keeper::Keeper;
-use crate::network::release::OlderPeer;
 use crate::network::session::{Session, ended};
 use crate::runtime::executor::Tasks;
 use crate::server_watch::ServerWatch;
@@ -153,10 +152,6 @@ async fn exchange_reports(context: Arc<PeerContext>, peer: u64) {
         if let Err(error) = exchange(&context, peer, &session).await {
             tracing::debug!(remote_peer_id = format!("{peer:x}"), %error, "cannot exchange incarnation reports");
             session.close();
-            if OlderPeer::of(&error).is_some() {
-                let sessions = links.all().into_iter().filter_map(|(_, link)| link.session());
-                sessions.for_each(|session| session.close());
-            }
         }
         tokio::select! {
             biased;
@@ -181,7 +176,6 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
     let (guard, health, statuses) = (&context.amnesia, &context.health, &context.directory.statuses);
     let (expected, began) = (statuses.applied_anywhere(), Instant::now());
     let report = request_reports(context, peer, session).await?;
-    context.check_release(peer, &report.release, Some(&report)).map_err(io::Error::other)?;
     health.responded(peer, report.health.clone().unwrap_or_default(), began.elapsed());
     let exchange = context.response_of(peer, &report, report.history, began);
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);

@@ -202,7 +202,7 @@ impl PeerService {
             // A member may have asked for its own removal, and a snapshot that has arrived is installed to
             // the end.
             Purpose::Members | Purpose::Join | Purpose::Snapshot => serving.await,
-            _ => self.until_refused(&hello, serving).await,
+            _ => self.until_removed(&hello, serving).await,
         }
     }
 
@@ -256,9 +256,9 @@ impl PeerService {
         Ok(())
     }
 
-    /// Runs `serving` until it ends, or the sender of `hello` is removed or turns out to be too old. The peer
-    /// learns the cause when it reconnects.
-    async fn until_refused(
+    /// Runs `serving` until it ends, or the sender of `hello` is removed. The peer learns the cause when it
+    /// reconnects.
+    async fn until_removed(
         &self,
         hello: &peer::Hello,
         serving: impl Future<Output = io::Result<()>>,
@@ -277,7 +277,6 @@ impl PeerService {
             biased;
             ended = serving => ended,
             () = removed => Ok(()),
-            () = self.context.directory.older_peers.refused(hello) => Ok(()),
         }
     }
 

@@ -40,8 +40,8 @@ async fn receive(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
 
 /// One process of the third member.
 struct StandIn {
+    /// Empty for a release whose hello names none.
     release: &'static str,
-    feature_level_max: u32,
     nonce: u64,
     /// Its responses to hellos.
     answers: Mutex<Vec<peer::Hello>>,
@@ -74,7 +74,8 @@ impl StandIn {
             to: hello.from,
             version: hello.version,
             purpose: FOR_HEARTBEATS,
-            feature_level_max: self.feature_level_max,
+            feature_level_max: 4,
+            release: self.release.to_owned(),
             incarnations: Some(self.report()),
             ..peer::Hello::default()
         };
@@ -124,14 +125,14 @@ async fn a_peer_is_refused_in_both_directions_until_it_runs_the_previous_release
     cluster[0].ready().await;
     let (member, third) = (&cluster[0], &cluster[2]);
     let listener = TcpListener::bind(third.peer_url.trim_start_matches("http://")).await.unwrap();
-    let releases = [("0.1.0", 0), ("0.3.0", 3), ("0.9.0", 4), (PREVIOUS_RELEASE, 4)];
-    for (nonce, (release, feature_level_max)) in (1..).zip(releases) {
-        let stand_in = StandIn { release, feature_level_max, nonce, answers: Mutex::default() };
+    for (nonce, release) in (1..).zip(["", "0.10.3", PREVIOUS_RELEASE]) {
+        let stand_in = StandIn { release, nonce, answers: Mutex::default() };
         let checks = async {
             if release == PREVIOUS_RELEASE {
                 reported(member, third, "version", release).await;
                 return assert_eq!(stand_in.dial(member).await.refusal, "");
             }
+            let release = if release.is_empty() { "0.10.0 or earlier" } else { release };
             let both = format!(
                 "{} runs Kelson {release} and member {} runs {KELSON_VERSION}",
                 third.name, member.name
@@ -148,6 +149,6 @@ async fn a_peer_is_refused_in_both_directions_until_it_runs_the_previous_release
         }
     }
     let log = member.log();
-    assert_eq!(log.matches("refused a peer").count(), 3, "{log}");
+    assert_eq!(log.matches("refused a peer").count(), 1, "{log}");
     assert!(!log.contains("ID mismatch"), "{log}");
 }

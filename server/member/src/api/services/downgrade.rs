@@ -2,8 +2,7 @@
 //! of Kelson.
 //!
 //! Enabling it replicates a marker as the cluster version, which holds the feature level where that release
-//! supports it. Clients see the target in place of the marker. The job stays until it is cancelled, because
-//! the previous release does not know the marker, and cannot end it.
+//! supports it. Clients see the target in place of the marker. The job stays until it is cancelled.
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;

@@ -72,7 +72,6 @@ pub(super) async fn with_peers(
             is_waiting: true,
             log_end: Some(log_id(summary.end)),
             voters: conversion.source.members.voters(),
-            is_supported: true,
             ..AdoptionReply::default()
         }),
         feeds: Mutex::new(feeds),

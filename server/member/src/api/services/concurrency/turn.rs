@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::KeyValue;
-use kelson_raft::node::{Node, PeerStatus};
 
 use super::wait_queue::{
     self, Place, created_at, delete_op, oldest, pair, pairs_read, range_op, revision_of, single,
@@ -209,19 +208,11 @@ impl Drop for Waiter {
                 };
                 let is_transient = matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
                     && error != ClientError::Stopped;
-                if !is_transient || attempt == WITHDRAWAL_ATTEMPTS || !all_members_claim(&context.node) {
+                if !is_transient || attempt == WITHDRAWAL_ATTEMPTS {
                     return tracing::warn!(%error, "failed to delete a waiter's key; it remains until its lease ends");
                 }
                 tokio::time::sleep(WITHDRAWAL_PAUSE).await;
             }
         });
     }
-}
-
-/// Whether every member is known to [`claim`] a key. Release 0.10.0 grants a lock without that write, so a
-/// late withdrawal could release the lock.
-fn all_members_claim(node: &Node) -> bool {
-    let claims = |peer: PeerStatus| !peer.release.starts_with("0.10.");
-    (node.members().iter())
-        .all(|member| member.id == node.id() || node.peer_status(member.id).is_some_and(claims))
 }
