@@ -50,7 +50,6 @@ pub mod space;
 mod stability;
 mod stream;
 mod trace;
-mod volume;
 mod watchers;
 
 use std::cell::RefCell;

@@ -16,7 +16,7 @@ use kelson_proto::etcdserverpb as pb;
 use kelson_storage::auth::ROOT;
 use kelson_storage::command::Range;
 use kelson_storage::error::Fault;
-use kelson_storage::testing::Random;
+use kelson_storage::testing::{Random, Volume};
 use pb::kv_client::KvClient;
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +27,6 @@ use super::network::SimNetwork;
 use super::plan::{Plan, chance};
 use super::record::Recorder;
 use super::trace::Trace;
-use super::volume::Volume;
 
 /// The smallest disk on which a member must keep running. It stands for 1 GiB, because a WAL segment has a
 /// 32nd of its real size.

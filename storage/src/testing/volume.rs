@@ -11,22 +11,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kelson_storage::disk::{Disk, DiskFile, DiskSpace, SpaceReport};
-use kelson_storage::encoding::Encoding;
 use parking_lot::Mutex;
+
+use crate::disk::{Disk, DiskFile, DiskSpace, SpaceReport};
+use crate::encoding::Encoding;
 
 const BLOCK_BYTES: u64 = 4096;
 
 /// The blocks of one member's file system. Clones are the same volume.
 #[derive(Clone)]
-pub(super) struct Volume {
+pub struct Volume {
     total_bytes: Arc<AtomicU64>,
     free_blocks: Arc<AtomicU64>,
     files: Arc<Mutex<BTreeMap<PathBuf, Arc<Blocks>>>>,
 }
 
 impl Volume {
-    pub(super) fn new(total_bytes: u64) -> Self {
+    /// Returns an empty file system of `total_bytes`.
+    pub fn new(total_bytes: u64) -> Self {
         Self {
             total_bytes: Arc::new(total_bytes.into()),
             free_blocks: Arc::new((total_bytes / BLOCK_BYTES).into()),
@@ -35,13 +37,13 @@ impl Volume {
     }
 
     /// Adds `bytes` to the file system, as an operator would.
-    pub(super) fn enlarge(&self, bytes: u64) {
+    pub fn enlarge(&self, bytes: u64) {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.free_blocks.fetch_add(bytes / BLOCK_BYTES, Ordering::Relaxed);
     }
 
     /// Returns `disk`, limited to this volume.
-    pub(super) fn mount(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+    pub fn mount(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(Mounted { disk, volume: self.clone() })
     }
 }
