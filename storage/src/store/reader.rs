@@ -1,5 +1,6 @@
 //! The read handles: [`StoreReader`] for the current state, and [`ReadView`] for the keys as of one revision.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -16,7 +17,8 @@ use super::state::row_missing;
 use super::{DecodedBatch, HashKv, LeaseForecast, Operations, ReadError, Shared, UnappliedLeases, hash};
 use crate::archive::{Feed, Timeline};
 use crate::auth::{Actor, Auth};
-use crate::command::{AlarmKind, Command, Range, Txn};
+use crate::command::{AlarmKind, Command, DeleteRange, Range, Txn};
+use crate::encoding::COMPRESSED_BYTES_MIN;
 use crate::error::{Fault, Rejected};
 use crate::feature_level::FeatureLevel;
 use crate::history_id::HistoryId;
@@ -476,6 +478,20 @@ impl ReadView {
     /// descents, regardless of the range's size.
     pub fn record_bytes(&self, range: &Range) -> u64 {
         Span::of(&range.key, &range.range_end).bytes(&self.root)
+    }
+
+    /// Estimates the disk space of the tombstones that `deletion` would write, in bytes. It takes the length
+    /// of the first key for that of all keys, so its cost does not depend on the range's size.
+    pub fn tombstone_bytes(&self, deletion: &DeleteRange) -> u64 {
+        /// Bytes that a tombstone takes in its leaf besides its key.
+        const FRAME_BYTES: u64 = 38;
+        let (span, mut key_bytes) = (Span::of(&deletion.key, &deletion.range_end), 0);
+        span.for_each(&self.root, |key, _| {
+            // A longer tombstone may be compressed.
+            key_bytes = key.len().min(COMPRESSED_BYTES_MIN) as u64;
+            ControlFlow::Break(())
+        });
+        span.count(&self.root) * (FRAME_BYTES + key_bytes)
     }
 
     /// Returns the number of live keys.

@@ -1,7 +1,11 @@
 //! The cost of a request in the log, against the free space of a volume that is too full for puts.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use futures::future::join_all;
 use kelson_proto::etcdserverpb as pb;
+use kelson_storage::command::{Command, Put, Txn, TxnOp};
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::testing::Random;
 use pb::request_op::Request;
@@ -68,6 +72,22 @@ async fn a_small_put_does_not_carry_a_large_entry_onto_a_nearly_full_volume() {
         let outcome = member.call("root", &Call::of("KV/Txn", &request)).await;
         assert_eq!(outcome.is_ok(), fits, "{outcome:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_deletion_is_refused_only_if_its_tombstones_exceed_the_free_space() {
+    let member = Member::start(DiskSpace::new(FREE_BYTES, 8 << 20)).await;
+    // The tombstones of all keys take 1.2 MB.
+    let key = |number: u32| Bytes::from(format!("{number:04}{}", "k".repeat(116)));
+    let put = |number| TxnOp::Put(Put { key: key(number), ..Put::default() });
+    member.apply([Command::Txn(Txn { success: (0..7600).map(put).collect(), ..Txn::default() })]).await;
+    let up_to = |end| pb::DeleteRangeRequest { key: key(0), range_end: key(end), ..Default::default() };
+    // The log entry of the puts counts against the free space until it is in a checkpoint.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_no_space(member.call("root", &Call::of("KV/DeleteRange", &up_to(7600))).await);
+    let in_txn = txn([Request::RequestDeleteRange(up_to(7600))]);
+    assert_no_space(member.call("root", &Call::of("KV/Txn", &in_txn)).await);
+    member.call("root", &Call::of("KV/DeleteRange", &up_to(6000))).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,11 +6,14 @@
 //! A write is charged in two parts. The data that it adds is charged with the quota, and is refused once the
 //! disks are full. The rest of its log entry, such as the keys of deletions and the reads of a transaction,
 //! is charged just before the proposal. That part passes even on full disks, because deleting is how a client
-//! frees space, unless it is too large for the space that is left.
+//! frees space, unless it is too large for the space that is left. The same holds for the tombstones of a
+//! range deletion, which the database writes in one commit.
 
 use std::time::Duration;
 
 use kelson_storage::command::{Command, Txn, TxnOp, codec};
+use kelson_storage::disk::DiskSpace;
+use kelson_storage::store::ReadView;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -73,12 +76,14 @@ impl WritePace {
     }
 
     /// Waits until the log may take the part of the entry of `command` that [`WritePace::wait`] has not
-    /// charged. It fails if that is too large for the free space, or the backlog is full.
+    /// charged. It fails if that part or the command's tombstones are too large for the free space, or if the
+    /// backlog is full.
     pub(super) async fn wait_for_entry(
         &self,
         context: &ServiceContext,
         command: &Command,
     ) -> Result<(), ClientError> {
+        check_tombstones(context, command)?;
         let besides_data = match command {
             Command::Put(_) => 0,
             command => {
@@ -122,6 +127,39 @@ impl WritePace {
         };
         context.waiter().wait_for(turn).await?
     }
+}
+
+/// Refuses a command whose tombstones exceed all the free space of a quorum, including the reserve. Every
+/// member would stop at its next commit, and again when it replays the command at each start.
+fn check_tombstones(context: &ServiceContext, command: &Command) -> Result<(), ClientError> {
+    let bytes = match command.inner() {
+        Command::DeleteRange(deletion) => context.reader().view().tombstone_bytes(deletion),
+        Command::Txn(txn) => tombstone_bytes(&context.reader().view(), txn),
+        _ => 0,
+    };
+    if bytes <= ALWAYS_FITTING_BYTES {
+        return Ok(());
+    }
+    // The rate is a fifth of the free space per second, and leaves out half of the reserve.
+    let [volume, _] = context.node.volumes();
+    let left_out = volume.map_or(0, DiskSpace::reserve_bytes) / 2;
+    match context.node.write_bytes_per_second() {
+        Some(rate) if bytes > rate * 5 + left_out => Err(ClientError::NoSpace),
+        _ => Ok(()),
+    }
+}
+
+/// Estimates the disk space of the tombstones that the larger branch of `txn` writes for its ranges, in
+/// bytes. Single keys are left out, because their tombstones are about as large as their part of the log
+/// entry.
+fn tombstone_bytes(view: &ReadView, txn: &Txn) -> u64 {
+    let of_operation = |operation: &TxnOp| match operation {
+        TxnOp::DeleteRange(deletion) if !deletion.range_end.is_empty() => view.tombstone_bytes(deletion),
+        TxnOp::Txn(nested) => tombstone_bytes(view, nested),
+        TxnOp::Put(_) | TxnOp::Range(_) | TxnOp::DeleteRange(_) => 0,
+    };
+    let of_branch = |branch: &[TxnOp]| branch.iter().map(of_operation).sum::<u64>();
+    of_branch(&txn.success).max(of_branch(&txn.failure))
 }
 
 /// Returns the most bytes that an entry may have besides its data. The `rate` is a fifth of the free space
