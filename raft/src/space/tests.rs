@@ -94,6 +94,15 @@ fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
 }
 
 #[test]
+fn a_reader_goes_if_a_compaction_waits_for_its_pages() {
+    for (free, is_deleting, expected) in [(24, true, true), (25, true, false), (24, false, false)] {
+        let mut facts = member([free, 0, 0, 600, 100]);
+        facts.data.is_deleting = is_deleting;
+        assert_eq!(decide(&facts).gives_up_oldest_hold, expected, "{free} {is_deleting}");
+    }
+}
+
+#[test]
 fn history_that_takes_little_disk_space_stays() {
     let compressed = Facts { used_bytes: 16, ..member([10, 2, 0, 600, 100]) };
     assert_eq!(given_up(&compressed), "puts");

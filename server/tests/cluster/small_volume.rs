@@ -145,6 +145,30 @@ async fn a_member_starts_on_a_volume_without_a_free_byte_and_takes_writes() {
 }
 
 #[tokio::test]
+async fn a_compaction_of_rows_that_share_leaves_with_live_ones_ends_the_alarm() {
+    let Some(mut fixture) = Fixture::mount(true, r#"mount -t tmpfs -o size=48m none "$0""#) else {
+        return skip(NEEDS);
+    };
+    fixture.start().await;
+    let (client, mut random) = (fixture.member.client(), Random::new(1));
+    let mut put = |number: u32| {
+        let key =
+            if number.is_multiple_of(4) { format!("kept/{number}") } else { format!("{}", number % 100) };
+        let value: Vec<u8> = (0..110).flat_map(|_| random.number().to_le_bytes()).collect();
+        pb::request_op::Request::RequestPut(put_leased(&key, value, 0))
+    };
+    for first in (0..).step_by(100) {
+        if let Err(error) = client.run((first..first + 100).map(&mut put).collect()).await {
+            assert_eq!(error.code(), Code::ResourceExhausted, "{error}");
+            break;
+        }
+    }
+    let compaction = pb::CompactionRequest { revision: client.revision().await, physical: true };
+    client.kv().compact(compaction).await.unwrap();
+    eventually("a put", async || write(&client, 0).await.is_ok()).await;
+}
+
+#[tokio::test]
 async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
     let Some(mut fixture) = Fixture::mount(true, r#"mount -t tmpfs -o size=512m none "$0""#) else {
         return skip(NEEDS);

@@ -63,6 +63,10 @@ impl DiskSpace {
     /// not fit.
     pub const CRITICAL_BYTES: u64 = WAL_SEGMENT_BYTES;
 
+    /// Free bytes that background work leaves on a volume of any size, so that the member can start: for the
+    /// small files that a start replaces, and for a commit without rows.
+    pub(crate) const START_BYTES: u64 = 256 * 1024;
+
     /// Creates a measurement from these numbers of bytes.
     pub fn new(free_bytes: u64, total_bytes: u64) -> Self {
         Self { free_bytes, unprivileged_bytes: free_bytes, total_bytes, free_inodes: None, device: None }
@@ -107,6 +111,13 @@ impl DiskSpace {
     /// database and the member's small files need it to keep the member running.
     pub fn last_reserve_bytes(self) -> u64 {
         self.reserve_bytes() / 4
+    }
+
+    /// Returns the bytes that one step of background work may take, if `promised_bytes` are about to be
+    /// written anyway. That is half of what a start does not need, because the WAL and other programs take
+    /// space during the step.
+    pub(crate) fn background_bytes(self, promised_bytes: u64) -> u64 {
+        self.free_bytes.saturating_sub(Self::START_BYTES + promised_bytes) / 2
     }
 
     /// Returns the free bytes that a rewrite of the database leaves to the WAL and to the writes during it.

@@ -37,6 +37,8 @@ mod checkpoint;
 pub mod event_ring;
 #[cfg(test)]
 mod example_tests;
+#[cfg(test)]
+mod full_volume_tests;
 mod hash;
 mod history;
 mod index_file;
@@ -70,13 +72,13 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::archive::Feed;
 use crate::command::CommandId;
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskSpace};
 use crate::error::{Fault, Rejected};
 use crate::limits::CacheBudget;
 use crate::member::MemberRecord;
 use crate::mutant;
 use crate::revision::LogPosition;
-use crate::tables::Tables;
+use crate::tables::{DELETION_BYTES, Tables};
 
 pub use apply::batch::DecodedBatch;
 pub use apply::compare;
@@ -235,6 +237,17 @@ struct Shared {
 }
 
 impl Shared {
+    /// Frees disk space for a start or a compaction: up to `bytes_max` of the free pages of `tables`, and the
+    /// index file if those are not enough to delete a single row.
+    fn make_room(&self, tables: &Tables, bytes_max: u64) -> Result<(), Fault> {
+        tables.make_room(bytes_max)?;
+        if tables.allowance(&[]) < DELETION_BYTES {
+            self.state.lock().index_file = None;
+            index_file::remove(&*self.disk, &self.database)?;
+        }
+        Ok(())
+    }
+
     /// Updates the lock-free copies of the flags in `state`.
     fn copy_switches(&self, state: &state::State) {
         self.is_auth_enabled.store(state.auth.is_enabled(), Ordering::Release);
@@ -276,7 +289,8 @@ impl Store {
             index_file::remove_durably(&*disk, &options.database)?;
             state.index_file = None;
         }
-        Ok(Self {
+        let tables = Arc::clone(&state.tables);
+        let store = Self {
             shared: Arc::new(Shared {
                 entry: Mutex::new(None),
                 is_auth_enabled: state.auth.is_enabled().into(),
@@ -297,7 +311,12 @@ impl Store {
             log_end,
             opening,
             effects: Vec::new(),
-        })
+        };
+        // A member replaces some small files during its start.
+        if tables.space().is_some_and(|space| space.free_bytes < DiskSpace::START_BYTES) {
+            store.shared.make_room(&tables, 2 * DiskSpace::START_BYTES)?;
+        }
+        Ok(store)
     }
 
     /// Replaces the state with that of a database built from a snapshot. Existing readers and the

@@ -13,6 +13,7 @@
 //! | this one, `write`, `read_txn` | Write and read transactions |
 //! | `rewrite` | Replacement of the file by a fresh copy, while it is in use |
 //! | `room` | The free space that such a copy needs |
+//! | `allowance` | The free space that one write of background work may take |
 //! | `codec` | Compression and encryption of rows |
 //! | `loader` | Filling a new file on a second thread |
 //! | `install` | Atomic installation of a complete file |
@@ -21,7 +22,7 @@
 //! | `block` | The checksummed file below redb |
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -31,6 +32,7 @@ use crate::limits::CacheBudget;
 use crate::revision::Revision;
 use crate::sys::budget;
 
+mod allowance;
 mod block;
 pub(crate) mod codec;
 mod engine;
@@ -45,6 +47,7 @@ pub(crate) mod schema;
 mod tests;
 mod write;
 
+pub(crate) use allowance::DELETION_BYTES;
 use block::layout::BLOCK_BYTES;
 pub(crate) use block::warming::WarmingThread;
 use codec::{Decoder, Encoder};
@@ -179,6 +182,8 @@ struct WriteState {
     ledger: Ledger,
     /// Whether the newest commit is durable.
     is_durable: bool,
+    /// An upper estimate of the bytes of the pages that the writes since the last durable one have taken.
+    unsynced_bytes_max: u64,
     free_space: FreeSpace,
     /// The used bytes of the newest durable commit and their overhead, once they have been read from redb's
     /// allocator.
@@ -226,6 +231,8 @@ pub struct Tables {
     /// The newest commit, opened once so that a point read need not open a transaction. It is replaced after
     /// every write, because it keeps its pages from being reused.
     newest: RwLock<Arc<ReadTxn>>,
+    /// The earlier commits that a reader may still use.
+    superseded: Mutex<Vec<Weak<ReadTxn>>>,
     /// The newest durable commit, for long lists.
     bulk: Mutex<Bulk>,
     /// The write lock.
@@ -324,12 +331,19 @@ impl Tables {
         ledger: Ledger,
         cache_bytes: usize,
     ) -> Result<Self, Fault> {
-        let writer =
-            WriteState { ledger, is_durable: false, free_space: FreeSpace::default(), pages: None, engine };
+        let writer = WriteState {
+            ledger,
+            is_durable: false,
+            unsynced_bytes_max: 0,
+            free_space: FreeSpace::default(),
+            pages: None,
+            engine,
+        };
         Ok(Self {
             disk,
             path: writer.engine.file.path().to_owned(),
             cache_bytes,
+            superseded: Mutex::default(),
             bulk: Mutex::default(),
             newest: RwLock::new(writer.read_newest(None)?),
             summary: Mutex::new(writer.summary()),
@@ -546,6 +560,8 @@ impl Tables {
         let summary = writer.summary();
         *self.summary.lock() = summary;
         writer.is_durable = durable;
+        writer.unsynced_bytes_max =
+            if durable { 0 } else { writer.unsynced_bytes_max + batch.page_bytes_max() };
         let bulk = if durable {
             BulkReader::of(&writer.engine.file, self.cache_bytes)?.map(Arc::new)
         } else if only_appends {
@@ -608,7 +624,10 @@ impl Tables {
         durable: bool,
     ) -> Result<(), Fault> {
         let newest = writer.read_newest(reader)?;
-        *self.newest.write() = Arc::clone(&newest);
+        let previous = std::mem::replace(&mut *self.newest.write(), Arc::clone(&newest));
+        let mut superseded = self.superseded.lock();
+        superseded.retain(|commit| commit.strong_count() > 0);
+        superseded.push(Arc::downgrade(&previous));
         let mut bulk = self.bulk.lock();
         bulk.leaf_bytes = writer.ledger.counts.leaf_bytes();
         if durable {

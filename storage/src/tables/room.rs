@@ -113,10 +113,6 @@ impl Tables {
         Ok(self.space().map_or(0, headroom))
     }
 
-    fn space(&self) -> Option<DiskSpace> {
-        DiskSpace::of(&*self.disk, self.path.parent().unwrap_or(&self.path))
-    }
-
     /// Checks that `bytes` can be written without using up the reserve.
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), Fault> {
         let Some(space) = self.space() else {

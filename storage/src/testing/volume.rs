@@ -42,6 +42,16 @@ impl Volume {
         self.free_blocks.fetch_add(bytes / BLOCK_BYTES, Ordering::Relaxed);
     }
 
+    /// Lets another program take all but `bytes` of the free space.
+    pub fn leave_free(&self, bytes: u64) {
+        self.free_blocks.fetch_min(bytes / BLOCK_BYTES, Ordering::Relaxed);
+    }
+
+    /// Makes the file system report a size of 0, as ramfs does. Its free blocks stay limited.
+    pub fn hide_size(&self) {
+        self.total_bytes.store(0, Ordering::Relaxed);
+    }
+
     /// Returns `disk`, limited to this volume.
     pub fn mount(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(Mounted { disk, volume: self.clone() })

@@ -283,7 +283,8 @@ impl Writer {
 
         self.metrics.backend_commit.observe(now() - began);
         self.schedule.record_commit(plan, &step, row_bytes, began..now());
-        if plan.is_durable {
+        // A compaction that is short of space makes checkpoints that were not planned.
+        if plan.is_durable || step.durable.is_some() {
             self.metrics.checkpoint.observe(now() - began);
             if let Some(at) = step.durable {
                 self.publish_durable(at);

@@ -124,12 +124,14 @@ impl Replay {
         Ok(())
     }
 
-    /// Deletes one batch of compacted rows. Returns whether more remain.
+    /// Deletes one batch of compacted rows. Returns whether more can be deleted at once.
     pub fn work(&mut self) -> Result<bool, Fault> {
-        if self.has_background_work {
-            self.has_background_work = self.checkpointer.step(false)?.compaction_pending;
+        if !self.has_background_work {
+            return Ok(false);
         }
-        Ok(self.has_background_work)
+        let step = self.checkpointer.step(false)?;
+        self.has_background_work = step.compaction_pending;
+        Ok(step.compaction_pending && !step.compaction_waits)
     }
 
     /// Brings the digest up to date, and returns it.

@@ -102,7 +102,8 @@ impl Schedule {
 
     /// Returns the pause between the last step and the next one, or `None` to wait until there is work.
     pub fn next_pause(&self, demand: Demand) -> Option<Duration> {
-        // A deferred compaction keeps its pauses, because it only polls for the end of a long read.
+        // A deferred compaction keeps its pauses, because it only polls for the end of a long read, or for
+        // disk space.
         let is_reclaiming = self.has_background_work && demand.reclaim && !self.last.compaction_waits;
         let index_file_lags =
             self.index_file.in_progress && self.index_file.lags() && self.compaction_pause.is_none();

@@ -12,6 +12,9 @@
 //! where the last finished compaction ended, and can be repeated after a crash because deletion is
 //! idempotent. The tombstones that the index file needs are left to a later pass; see [`super::tombstones`].
 //!
+//! A batch has no more rows than the disk [has space for](Tables::deletable_rows). If that is none, the
+//! compaction waits.
+//!
 //! The rows of each batch are prefetched while the page cache misses them. Doing so for every batch costs
 //! about 20% more CPU time per row.
 
@@ -69,6 +72,8 @@ pub(super) struct DeleteBatch {
     pub dead_keys: Vec<(Bytes, Revision)>,
     /// Set if the step was deferred for a long read.
     pub waiting: Option<WaitingCompaction>,
+    /// Whether rows were left out of `deletes`, because the disk has no space for their deletion.
+    pub lacks_space: bool,
 }
 
 impl Checkpointer {
@@ -119,6 +124,11 @@ impl Checkpointer {
             compaction.scan(&self.shared, self.generation, &captured.tables, &mut self.kept)?;
         } else {
             dead.deletes = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
+            let fitting = captured.tables.deletable_rows(&captured.batch.rows);
+            if fitting < dead.deletes.len() {
+                dead.lacks_space = true;
+                compaction.dead_rows.put_back(dead.deletes.split_off(fitting));
+            }
             captured.tables.prefetch(&dead.deletes)?;
             let newest = captured.tables.newest();
             let rows = newest.rows_within_overflow(&dead.deletes, DELETED_OVERFLOW_BYTES_PER_STEP)?;

@@ -11,6 +11,7 @@
 //! Startup works without the file, so a failure to write it does not stop the member. The file is abandoned,
 //! and the error is kept for the caller to log.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
@@ -27,6 +28,9 @@ use crate::tables::WriteBatch;
 /// Under a flood of writes a step commits up to 128 MiB. With one part per step, a file of 1 GiB would take
 /// about an hour, and a start after a crash would read all rows of that time.
 const ROW_BYTES_PER_PART: usize = 512 * 1024;
+
+/// Most bytes of one part of an index file, unless its keys are very long.
+const PART_BYTES_MAX: u64 = 384 * 1024;
 
 /// Bytes that a row counts beyond its record, because a start also has a fixed cost for each row.
 const ROW_COST_BYTES: usize = 256;
@@ -72,7 +76,10 @@ impl Checkpointer {
         self.index_file = None;
         self.has_index_file_failed = false;
         let disk = Arc::clone(&self.shared.disk);
-        match IndexFileWriter::begin(disk, &self.shared.database, moment) {
+        match self
+            .check_room_for_part()
+            .and_then(|()| IndexFileWriter::begin(disk, &self.shared.database, moment))
+        {
             Ok(writer) => self.index_file = Some(writer),
             Err(fault) => self.give_up_index_file(fault),
         }
@@ -81,6 +88,15 @@ impl Checkpointer {
     /// Whether the free space is below the disk's reserve, which an index file must not use up.
     pub(super) fn is_disk_full(&self) -> bool {
         self.space().is_some_and(DiskSpace::is_below_reserve)
+    }
+
+    /// Checks that the disk has space for another part of an index file. The reserve alone does not show
+    /// that, because the database may be about to write more than the reserve.
+    fn check_room_for_part(&self) -> Result<(), Fault> {
+        if self.is_disk_full() || self.tables().allowance(&[]) < PART_BYTES_MAX {
+            return Err(Fault::io("write an index file in", self.directory(), ErrorKind::StorageFull.into()));
+        }
+        Ok(())
     }
 
     /// Records that the index file in progress could not be written.
@@ -117,9 +133,10 @@ impl Checkpointer {
         // The writer reads the history links from the live state. If a snapshot has replaced that state, they
         // no longer match the entries already written, and the file must be abandoned.
         let mut is_current = true;
-        if !writer.is_installed() && self.is_disk_full() {
-            let full = std::io::ErrorKind::StorageFull.into();
-            return self.give_up_index_file(Fault::io("write an index file in", self.directory(), full));
+        if !writer.is_installed()
+            && let Err(fault) = self.check_room_for_part()
+        {
+            return self.give_up_index_file(fault);
         }
         let finished = writer.step(&mut |visit| {
             let state = shared.state.lock();

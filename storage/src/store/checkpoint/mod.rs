@@ -7,7 +7,8 @@
 //! Each *step* captures the changes since the previous step, between two log entries, and writes them in one
 //! transaction together with the log position that they belong to. A *durable* step ends with an fsync, and
 //! so makes a checkpoint. Other steps only move records out of memory, and a crash can undo them. The caller
-//! decides when to step and which steps are durable.
+//! decides when to step and which steps are durable. A compaction that is short of disk space makes its steps
+//! durable too, because only those free the pages of the deleted rows.
 //!
 //! # Example: a crash between two checkpoints
 //!
@@ -64,6 +65,10 @@ use crate::tables::{LeaseCheckpoints, LeaseRow, Replaced, Rewrite, Tables, Write
 /// retains the pages for the previous commit, and for read transactions that began earlier.
 const FREED_AFTER: u8 = 3;
 
+/// Most bytes of holes that one step punches for a compaction that is short of space. Scattered pages take a
+/// system call each.
+const PUNCHED_BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
+
 /// The storage thread's handle, which writes applied changes to the database. One thread owns it.
 pub struct Checkpointer {
     shared: Arc<Shared>,
@@ -118,7 +123,7 @@ pub struct CheckpointStep {
     pub unsynced_file_bytes: Option<u64>,
     /// Whether a compaction has more rows to delete.
     pub compaction_pending: bool,
-    /// Whether the compaction is waiting for a long read that needs those rows.
+    /// Whether the compaction is waiting: for a long read that needs those rows, or for disk space.
     pub compaction_waits: bool,
     /// Whether an index file is partly written.
     pub index_file_pending: bool,
@@ -228,8 +233,7 @@ impl Checkpointer {
 
     /// The mean size of the database's rows, in bytes.
     pub fn mean_row_bytes(&self) -> u64 {
-        let tables = Arc::clone(&self.shared.tables.read());
-        let contents = tables.contents();
+        let contents = self.tables().contents();
         contents.row_bytes / contents.rows.max(1)
     }
 
@@ -239,8 +243,8 @@ impl Checkpointer {
         self.log_end = index;
     }
 
-    /// Writes all new rows and the matching state in one transaction, with an fsync if `durable`, and
-    /// advances background work by one step.
+    /// Writes all new rows and the matching state in one transaction, and advances background work by one
+    /// step. It ends with an fsync if `durable`, or if a compaction is short of disk space.
     ///
     /// # Errors
     /// After an error the state on disk is unknown, and the member must stop. A failure to write the index
@@ -261,6 +265,7 @@ impl Checkpointer {
         let mut captured = self.capture(durable, observe)?;
         self.note_index_files();
         let dead = self.compaction_step(&captured)?;
+        let durable = durable || dead.lacks_space;
         captured.batch.deletes.clone_from(&dead.deletes);
         self.deleted_rows = dead.deletes.len() as u64;
         captured.batch.meta.compact_finished = self.fully_compacted();
@@ -292,8 +297,11 @@ impl Checkpointer {
             debug_assert!(!self.unsynced, "a durable step has left a commit unsynced");
             self.unsynced_bytes = 0;
         }
+        if dead.lacks_space {
+            self.shared.make_room(&captured.tables, PUNCHED_BYTES_PER_STEP)?;
+        }
         self.space_is_free = captured.tables.give_back_space()?;
-        let compaction_waits = dead.waiting.is_some();
+        let compaction_waits = dead.waiting.is_some() || (dead.lacks_space && dead.deletes.is_empty());
         *self.shared.pins.waiting.lock() = dead.waiting;
         self.review_tombstones(&captured);
         // This must follow the commit, because it lets the overlay evict the captured rows. A read would
@@ -370,7 +378,12 @@ impl Checkpointer {
 
     /// Measures the file system of the database.
     fn space(&self) -> Option<DiskSpace> {
-        DiskSpace::of(&*self.shared.disk, self.directory())
+        self.tables().space()
+    }
+
+    /// Returns the present database.
+    fn tables(&self) -> Arc<Tables> {
+        Arc::clone(&self.shared.tables.read())
     }
 
     /// Writes the captured changes in one transaction, with an fsync if `durable`.

@@ -4,8 +4,6 @@
 //! It runs in steps on the same thread as the checkpoints, and each checkpoint in between is passed to the
 //! rewrite, so that the copy misses no change.
 
-use std::sync::Arc;
-
 use super::Checkpointer;
 use crate::disk::DiskSpace;
 use crate::error::Fault;
@@ -30,7 +28,7 @@ impl Checkpointer {
     /// # Errors
     /// The database is corrupt, or its replacement failed halfway. The member must stop.
     pub(crate) fn rewrite_step(&mut self) -> Result<RewriteStep, Fault> {
-        let tables = Arc::clone(&self.shared.tables.read());
+        let tables = self.tables();
         let resumed = self.rewrite.take().filter(|rewrite| rewrite.is_of(&tables));
         let mut rewrite = match resumed.map_or_else(|| Rewrite::begin(tables), Ok) {
             Ok(rewrite) => rewrite,

@@ -48,6 +48,8 @@ pub(super) struct Engine {
     pub(super) file: Arc<BlockFile>,
     /// Bytes of rows that one transaction writes without writing any page twice.
     pub(super) transaction_bytes: usize,
+    /// Most bytes of pages that redb keeps in memory before it writes them: half of its cache.
+    pub(super) buffer_bytes: u64,
     /// Whether the superblock or the header was corrupt when the file was opened.
     pub(super) has_restored_head: bool,
 }
@@ -90,6 +92,7 @@ impl Engine {
                 database,
                 file,
                 transaction_bytes: (cache_bytes / CACHE_PER_TRANSACTION).max(TRANSACTION_BYTES_MIN),
+                buffer_bytes: cache_bytes as u64 / 2,
                 has_restored_head: false,
             }),
             Err(error) => Err(fault(&file, error)),

@@ -73,6 +73,8 @@ pub(in crate::tables) struct FreeSpace {
     is_punching: bool,
     /// Whether `due` was planned from the newest durable commit.
     is_planned: bool,
+    /// Whether [`FreeSpace::give_back_at_once`] has punched all that it can since the newest durable commit.
+    is_exhausted: bool,
     /// The holes to punch, in reverse order.
     due: Vec<Range<u64>>,
 }
@@ -81,6 +83,7 @@ impl FreeSpace {
     /// Discards the plan, because a new durable commit may use the blocks in it.
     pub(in crate::tables) fn plan_anew(&mut self) {
         self.is_planned = false;
+        self.is_exhausted = false;
         self.due.clear();
     }
 
@@ -106,7 +109,7 @@ impl FreeSpace {
         let too_many = if self.is_punching { kept } else { kept * BEGINS_AT };
         self.is_punching = spare.len() > too_many;
         if self.is_punching {
-            self.due = longest(&spare, spare.len() - kept);
+            self.due = longest(&spare, RUN_BLOCKS_MIN, spare.len() - kept);
         }
         Ok(Some(used))
     }
@@ -123,12 +126,34 @@ impl FreeSpace {
         }
         Ok(!self.due.is_empty())
     }
+
+    /// Punches up to `wanted` of the blocks that are free in the newest durable commit, however short their
+    /// runs are. No write transaction may be in progress.
+    pub(in crate::tables) fn give_back_at_once(
+        &mut self,
+        file: &BlockFile,
+        wanted: u64,
+    ) -> Result<(), Fault> {
+        if wanted == 0 || self.is_exhausted || !file.makes_holes() {
+            return Ok(());
+        }
+        let mut spare = Free::in_newest_commit(file)?.map(|free| free.blocks).unwrap_or_default();
+        file.keep_idle(&mut spare)?;
+        self.is_exhausted = spare.len() <= wanted;
+        for hole in longest(&spare, 1, wanted).into_iter().rev() {
+            if !file.punch_unwritten(hole)? {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns holes that cover up to `wanted` blocks of `spare`, in reverse order of punching. The longest runs
-/// are chosen first, and among equal ones those nearest to the end of the file.
-fn longest(spare: &BlockSet, mut wanted: u64) -> Vec<Range<u64>> {
-    let mut runs: Vec<_> = spare.runs().filter(|run| run.end - run.start >= RUN_BLOCKS_MIN).collect();
+/// are chosen first, and among equal ones those nearest to the end of the file. Runs of fewer than
+/// `run_blocks_min` blocks are left out.
+fn longest(spare: &BlockSet, run_blocks_min: u64, mut wanted: u64) -> Vec<Range<u64>> {
+    let mut runs: Vec<_> = spare.runs().filter(|run| run.end - run.start >= run_blocks_min).collect();
     runs.sort_unstable_by_key(|run| std::cmp::Reverse((run.end - run.start, run.start)));
     let mut holes = Vec::new();
     for run in runs {

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use self::RewriteError::{Abandoned, Fatal};
+use super::allowance::{DELETION_BYTES, PAGE_BYTES_PER_ROW_BYTE};
 use super::room::RoomCheck;
 use super::{LeaseCheckpoints, Replaced, Tables, WriteBatch, install, temporary_beside};
 use crate::error::Fault;
@@ -217,12 +218,17 @@ impl PartialCopy {
         self.changed_leases.extend(changed.filter(is_copied));
     }
 
-    /// Copies about `budget` bytes of rows. Returns whether the copy is complete and durable.
+    /// Copies about `budget` bytes of rows, or fewer if the disk is nearly full. Returns whether the copy is
+    /// complete and durable.
     fn step(&mut self, source: &Tables, budget: usize) -> Result<bool, RewriteError> {
-        self.lag_bytes = self.lag_bytes.saturating_sub(budget);
         source.check_room(0).map_err(Abandoned)?;
-        let (batch, checkpoints, is_last) = self.read(source, budget).map_err(Fatal)?;
-        let is_durable = is_last || self.unsynced_bytes >= UNSYNCED_BYTES_MAX;
+        let (fitting_bytes, fitting_deletes) = self.fitting();
+        let is_cut_short = fitting_bytes < budget || fitting_deletes < self.deletes.len();
+        let budget = budget.min(fitting_bytes);
+        self.lag_bytes = self.lag_bytes.saturating_sub(budget);
+        let (batch, checkpoints, is_last) = self.read(source, budget, fitting_deletes).map_err(Fatal)?;
+        // A durable write empties redb's buffer, so that the next check of the free space is exact.
+        let is_durable = is_last || is_cut_short || self.unsynced_bytes >= UNSYNCED_BYTES_MAX;
         if is_durable {
             self.unsynced_bytes = 0;
         }
@@ -248,20 +254,34 @@ impl PartialCopy {
         Ok(true)
     }
 
-    /// Returns the next write of the copy, with about `budget` bytes of rows, and whether it is the last.
+    /// Returns the bytes of rows and the number of deletions that the next write has space for. Each gets
+    /// half of the allowance, and at least one row, because the rewrite's reserve is free.
+    fn fitting(&self) -> (usize, usize) {
+        // The first step needs all of its rows to train a dictionary, and directly follows the room check.
+        if self.next == Revision::default() {
+            return (usize::MAX, usize::MAX);
+        }
+        let half = self.tables.allowance(&[]) / 2;
+        let fitting = |cost: u64| usize::try_from(half / cost).unwrap_or(usize::MAX).max(1);
+        (fitting(PAGE_BYTES_PER_ROW_BYTE), fitting(DELETION_BYTES))
+    }
+
+    /// Returns the next write of the copy, with about `budget` bytes of rows and at most `deletes_max`
+    /// deletions, and whether it is the last.
     fn read(
         &mut self,
         source: &Tables,
         budget: usize,
+        deletes_max: usize,
     ) -> Result<(WriteBatch, LeaseCheckpoints, bool), Fault> {
         let mut batch = WriteBatch {
-            deletes: std::mem::take(&mut self.deletes),
+            deletes: self.deletes.drain(..deletes_max.min(self.deletes.len())).collect(),
             meta: source.meta()?,
             ..WriteBatch::default()
         };
         let has_all_rows = self.read_rows(source, &mut batch, budget)?;
         let checkpoints = self.read_leases(source, &mut batch)?;
-        Ok((batch, checkpoints, has_all_rows && self.next_lease.is_none()))
+        Ok((batch, checkpoints, has_all_rows && self.next_lease.is_none() && self.deletes.is_empty()))
     }
 
     /// Adds about `budget` bytes of the next rows to `batch`. Returns whether those are the last rows.

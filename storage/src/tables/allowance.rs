@@ -1,0 +1,97 @@
+//! How much disk space background work may take in the next write, and how the database makes room for it.
+//!
+//! Deleting rows takes space before it frees any. redb copies each page that keeps a live row, and frees the
+//! old page only after further durable commits. On a full volume a compaction therefore deletes fewer rows at
+//! a time, and makes each of those writes durable, so that the next ones can use the pages that it frees.
+//!
+//! For example, with 4 MiB free the [allowance](DiskSpace::background_bytes) is about 1.9 MiB. A deleted row
+//! counts as [`DELETION_BYTES`], so a write deletes 120 rows instead of 500.
+//!
+//! Only the file system's free space counts. The database's own free pages do not, because redb may choose a
+//! hole or the end of the file instead. [`Tables::make_room`] turns those pages into free space.
+
+use std::sync::Weak;
+
+use super::block::layout::BLOCK_BYTES;
+use super::{NewRow, Tables, WriteBatch};
+use crate::disk::DiskSpace;
+use crate::error::Fault;
+
+/// Bytes of the pages that the deletion of one row copies if no other deleted row is near it: its leaf, a
+/// sibling that the leaf merges with, and a branch page above each of the row and its overflow pages.
+pub(crate) const DELETION_BYTES: u64 = 4 * BLOCK_BYTES as u64;
+
+/// Bytes that a row takes in its leaf besides its record, with the tag of encryption.
+const ROW_FRAME_BYTES: u64 = 64;
+
+/// Bytes of pages for each byte of appended rows. Two adjacent leaves hold more than one page of rows.
+pub(super) const PAGE_BYTES_PER_ROW_BYTE: u64 = 2;
+
+/// Bytes of the file for each byte of redb's allocator state, which every durable commit writes anew. The
+/// state has two bits per block, and is rounded up to a power of two.
+const FILE_BYTES_PER_ALLOCATOR_BYTE: u64 = 8192;
+
+impl Tables {
+    /// Returns the bytes that background work may take in the next write, which also appends `rows`. It is
+    /// `u64::MAX` if the free space is unknown.
+    pub(crate) fn allowance(&self, rows: &[NewRow]) -> u64 {
+        self.space().map_or(u64::MAX, |space| self.allowance_on(space, rows))
+    }
+
+    /// Returns how many rows the next write may delete, if it also appends `rows`.
+    pub(crate) fn deletable_rows(&self, rows: &[NewRow]) -> usize {
+        match self.space() {
+            None => usize::MAX,
+            // A reader of an old commit keeps the replaced pages from being freed, so each further deletion
+            // would take a part of the last reserve without returning any.
+            Some(space) if space.is_below_last_reserve() && self.has_reader_of_old_commit() => 0,
+            Some(space) => {
+                usize::try_from(self.allowance_on(space, rows) / DELETION_BYTES).unwrap_or(usize::MAX)
+            }
+        }
+    }
+
+    /// Returns up to `bytes_max` of free pages to the file system at once, until its reserve is free. Unlike
+    /// [`Tables::give_back_space`], it keeps no pages for later writes, and punches holes of any size.
+    ///
+    /// # Errors
+    /// As [`Tables::give_back_space`].
+    pub(crate) fn make_room(&self, bytes_max: u64) -> Result<(), Fault> {
+        let lacking = self.space().map_or(0, |space| space.reserve_bytes().saturating_sub(space.free_bytes));
+        let writer = &mut *self.writer.lock();
+        let blocks = lacking.min(bytes_max) / BLOCK_BYTES as u64;
+        writer.free_space.give_back_at_once(&writer.engine.file, blocks)?;
+        let summary = writer.summary();
+        *self.summary.lock() = summary;
+        Ok(())
+    }
+
+    /// Measures the file system of the database.
+    pub(crate) fn space(&self) -> Option<DiskSpace> {
+        DiskSpace::of(&*self.disk, self.path.parent().unwrap_or(&self.path))
+    }
+
+    fn allowance_on(&self, space: DiskSpace, rows: &[NewRow]) -> u64 {
+        let writer = self.writer.lock();
+        // redb buffers the pages of commits that are not durable, so the file system has not seen them yet.
+        let buffered_bytes = writer.unsynced_bytes_max.min(writer.engine.buffer_bytes);
+        let allocator_bytes = writer.engine.file.length() / FILE_BYTES_PER_ALLOCATOR_BYTE;
+        space.background_bytes(buffered_bytes + allocator_bytes + appended_bytes_max(rows))
+    }
+
+    fn has_reader_of_old_commit(&self) -> bool {
+        self.superseded.lock().iter().map(Weak::strong_count).any(|readers| readers > 0)
+    }
+}
+
+impl WriteBatch {
+    /// Returns an upper estimate of the bytes of the pages that its rows and deletions take.
+    pub(super) fn page_bytes_max(&self) -> u64 {
+        appended_bytes_max(&self.rows) + self.deletes.len() as u64 * DELETION_BYTES
+    }
+}
+
+fn appended_bytes_max(rows: &[NewRow]) -> u64 {
+    let row_bytes = rows.iter().map(|(_, row)| row.kv.len() as u64 + ROW_FRAME_BYTES);
+    row_bytes.sum::<u64>() * PAGE_BYTES_PER_ROW_BYTE
+}
