@@ -3,12 +3,13 @@
 //! An entry is readable as soon as `append` returns, because it is in the [`cache`]. It counts as stored once
 //! the log thread ([`writer`]) has synced it. One fsync covers all the work that was queued for it (group
 //! commit). [`watermarks`] asserts that the log is purged, checkpointed, applied and committed in order.
-//! [`deleted_files`] decides which missing files the log can do without. [`unread`] verifies the files
-//! that the startup has not read.
+//! [`deleted_files`] and [`unreadable`] decide which missing or corrupt files the log can do without.
+//! [`unread`] verifies the files that the startup has not read.
 
 mod cache;
 mod deleted_files;
 mod unread;
+mod unreadable;
 mod watermarks;
 mod writer;
 
@@ -68,8 +69,12 @@ struct Shared {
     file_bytes: AtomicU64,
     /// Bytes that the WAL's files may take.
     file_bytes_max: AtomicU64,
-    /// The newest entry of the missing or corrupt files that a checkpoint covers, or 0.
+    /// The newest entry of the missing files that a checkpoint covers, or 0.
     deleted_until: AtomicU64,
+    /// The newest entry of the unreadable files that a checkpoint covers, or 0.
+    unreadable_until: AtomicU64,
+    /// Wakes the task that purges the log when `unreadable_until` rises.
+    found_unreadable: Notify,
     queue: Arc<Queue>,
     executor: Executor,
 }
@@ -198,7 +203,7 @@ impl LogStorage {
         self.shared.missing_file()
     }
 
-    /// Returns the index up to which the log should be purged, because old files are missing or corrupt.
+    /// Returns the index up to which the log should be purged, because old files are missing.
     /// The space of a deleted file is free only once the log has closed it.
     pub(crate) fn deleted_until(&self) -> Option<u64> {
         Some(self.shared.deleted_until.load(Ordering::Relaxed)).filter(|index| *index > 0)
@@ -276,6 +281,8 @@ impl LogStorage {
             file_bytes: wal.file_bytes().into(),
             file_bytes_max: wal.limit_bytes().into(),
             deleted_until: AtomicU64::new(0),
+            unreadable_until: AtomicU64::new(0),
+            found_unreadable: Notify::new(),
             queue,
             executor: executor.clone(),
         });
@@ -348,11 +355,10 @@ impl LogStorage {
             cache.end_in_file()
         };
         kelson_storage::cover!("replication_from_file");
-        let records = self
-            .shared
-            .reader
-            .read(from, to.min(in_file), bytes)
-            .map_err(|fault| io::Error::other(fault.to_string()))?;
+        let records = self.shared.reader.try_read(from, to.min(in_file), bytes).map_err(|bad| {
+            self.shared.give_up(&bad);
+            io::Error::other(bad.into_fault().to_string())
+        })?;
         records.into_iter().map(|record| entry_of(log_id(record.position), record.payload)).collect()
     }
 
@@ -409,8 +415,13 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         Ok(entries)
     }
 
+    /// Returns no entries if those from `start` on are [`unreadable`]. Apply never needs such entries,
+    /// because a checkpoint covers them.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read_off_runtime(start, end, READ_BYTES_MAX).await
+        match self.read_off_runtime(start, end, READ_BYTES_MAX).await {
+            Err(_) if self.has_given_up(start) => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     /// Returns the last entry of each term. openraft calls it only at startup, when all entries are in the

@@ -1,15 +1,11 @@
-//! Old files of the log that the startup leaves unread.
-//!
-//! A corrupt one is purged if a durable checkpoint covers it. The member has reported itself healthy by then,
-//! so an exit could coincide with the restart of the next member, and cost the quorum.
+//! Old files of the log that the startup leaves unread. [`super::unreadable`] deals with a corrupt one.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
-use kelson_storage::wal::{BadSegment, Recovered, Wal, WalOptions};
+use kelson_storage::wal::{Recovered, Wal, WalOptions};
 
 use super::LogStorage;
 use crate::runtime::fault::FaultSignal;
@@ -45,19 +41,12 @@ impl LogStorage {
             let Ok(verified) = shared.executor.blocking(move || Ok(reader.verify_unread())).await else {
                 return;
             };
-            let Err(BadSegment { fault, covered_at }) = verified else {
-                continue;
-            };
-            if Some(covered_at) > shared.watermarks.durable() {
-                return stop.raise(fault);
+            if let Err(bad) = verified {
+                if !shared.give_up(&bad) {
+                    stop.raise(bad.into_fault());
+                }
+                return;
             }
-            shared.deleted_until.fetch_max(covered_at, Ordering::Relaxed);
-            tracing::error!(
-                error = %fault,
-                purge_index = covered_at,
-                "an old WAL file is unreadable; the database has all of its entries, so it is purged; check the disk"
-            );
-            return;
         }
     }
 }
@@ -105,7 +94,7 @@ mod tests {
             log.watermarks().restored(checkpoint);
             let stop = FaultSignal::default();
             log.clone().verify_unread(stop.clone()).await;
-            assert_eq!(log.deleted_until(), is_covered.then_some(1));
+            assert_eq!(log.unreadable_until(), is_covered.then_some(1));
             assert_eq!(stop.wait().now_or_never().is_none(), is_covered);
         }
     }

@@ -162,6 +162,7 @@ pub(super) async fn purge_log(
                 }
                 false
             }
+            () = log.found_unreadable() => false,
         };
         // Without a durable checkpoint, the log is this member's only durable copy of its entries.
         let Some(at) = *durable.borrow_and_update() else {
@@ -214,8 +215,10 @@ pub(super) async fn purge_log(
         }
         let by_count = if is_due || is_idle { by_count.min(spared) } else { None };
         // No limit may purge beyond the checkpoint, even on a full disk. Recovery replays the entries after
-        // it. `by_count` is derived from the checkpoint, so only `by_bytes` needs the bound.
+        // it. `by_count` is derived from the checkpoint, so it needs no such bound.
         let upto = by_count.max(by_bytes.map(|index| index.min(at.index)));
+        // Entries that cannot be read are of no use to any follower.
+        let upto = upto.max(log.unreadable_until().map(|index| index.min(at.index)));
         let upto = upto.filter(|index| Some(*index) > purged);
         debug_assert!(upto <= Some(at.index), "purging {upto:?}, beyond the checkpoint at {at}");
         if let Some(upto) = upto {

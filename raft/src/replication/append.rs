@@ -56,6 +56,7 @@ impl PeerClient {
         let Some(first) = input.next().await else {
             return Ok(Box::pin(futures::stream::empty()));
         };
+        self.check_readable(&first)?;
         let session = self.links.append.wait_within(self.connection_wait()).await;
         // Mutant: an unreachable peer counts as having acknowledged, so that a minority commits.
         if mutant!("minority-commits") && session.is_err() {
@@ -144,6 +145,18 @@ impl PeerClient {
     fn check_not_blocking_purge(&self, position: Option<LogId>) -> io::Result<()> {
         if position.map_or(0, |id| id.index()) < self.network.overdue_purge.load(Ordering::Relaxed) {
             return Err(io::Error::other("the peer is too far behind to keep the log for it"));
+        }
+        Ok(())
+    }
+
+    /// Returns an error if the entries that `request` should carry were given up as unreadable. The error
+    /// ends the stream, which lets openraft purge them; the peer then gets a snapshot.
+    ///
+    /// Such a request has no entries, and must not pass for a commit notification: the peer may not have
+    /// acknowledged its previous entry.
+    fn check_readable(&self, request: &AppendEntriesRequest<TypeConfig>) -> io::Result<()> {
+        if self.network.log.has_given_up(request.prev_log_id.map_or(0, |id| id.index() + 1)) {
+            return Err(io::Error::other("the peer needs entries of an unreadable WAL file"));
         }
         Ok(())
     }
@@ -295,6 +308,7 @@ where
                         self.input = None;
                         continue;
                     };
+                    self.client.check_readable(&request)?;
                     let message = append_message(&self.client.network.vote_state, &request);
                     self.notification = None;
                     if !request.entries.is_empty() {

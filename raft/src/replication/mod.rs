@@ -44,6 +44,7 @@ use self::waiting_peers::WaitingPeers;
 use crate::election::precedence::Precedence;
 use crate::election::tenure::Tenure;
 use crate::leader::read_index::LeaderReads;
+use crate::log::LogStorage;
 use crate::network::connection::PeerContext;
 use crate::network::frame::Kind;
 use crate::network::link::PeerLinks;
@@ -58,6 +59,7 @@ use crate::vote_state::VoteState;
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) context: Arc<PeerContext>,
+    pub(crate) log: LogStorage,
     pub(crate) snapshots: SnapshotSource,
     pub(crate) holds: Arc<Holds>,
     pub(crate) snapshot_receivers: Arc<SnapshotReceivers>,

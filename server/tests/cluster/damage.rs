@@ -6,14 +6,16 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kelson_launcher::client::put;
+use kelson_launcher::client::{put, put_leased};
 use kelson_launcher::{PATIENCE, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use tokio::time::Instant;
 
+use crate::cluster::left_behind::INSTALLED;
 use crate::cluster::members::Members;
+use crate::cluster::missing_files::{noise, segments};
 use crate::cluster::settings::{MEMBERS, kelson, number};
 
 /// Writes before the member is stopped.
@@ -272,4 +274,44 @@ async fn a_member_that_lost_what_it_had_acknowledged_harms_nobody_else() {
     let log = patient.cluster.log(leader);
     assert_eq!(log.matches("the log of a remote peer went back").count(), 1, "told once");
     println!("damage: a member restored from an old copy was noticed by the leader, and the others went on");
+}
+
+/// Lets a member need entries of a closed segment of the leader's log while the third member is down, and
+/// returns the log of the member that lagged. `harm` is called with that segment.
+async fn catch_up_from_an_old_segment(harm: impl FnOnce(&Path)) -> String {
+    let mut cluster = Members::start_light(&kelson(), &["--max-wals=0"]).await;
+    let leader = cluster.leader(0).await;
+    let [lagging, third] = [1, 2].map(|step| (leader + step) % MEMBERS);
+    cluster.kill(lagging);
+    let (client, value) = (cluster.client(leader), bytes::Bytes::from(noise()));
+    let first = segments(&cluster[leader]).len();
+    while segments(&cluster[leader]).len() < first + 2 {
+        // Under load a put may time out, and the next one fills the segment.
+        drop(client.put_request(put_leased("large", value.clone(), 0)).await);
+    }
+    cluster.kill(third);
+    // The restart makes a checkpoint, and empties the cache of the log.
+    assert!(cluster[leader].stop().await.success());
+    let logged = cluster.log(leader).len();
+    cluster.spawn(leader);
+    eventually("the start", async || cluster.log(leader)[logged..].contains("serving peer traffic")).await;
+    harm(&segments(&cluster[leader])[first]);
+
+    cluster.spawn(lagging);
+    cluster.wait_until_healthy().await;
+    let revision = cluster.client(lagging).put("k", "v").await;
+    cluster.assert_equal_hashes(revision).await;
+    cluster.log(lagging)
+}
+
+#[tokio::test]
+async fn a_leader_sends_a_snapshot_in_place_of_a_corrupt_old_segment() {
+    let log = catch_up_from_an_old_segment(|segment| flip(segment, 8 * 100_000)).await;
+    assert!(log.contains(INSTALLED), "{log}");
+}
+
+#[tokio::test]
+async fn a_leader_sends_the_entries_of_an_intact_old_segment() {
+    let log = catch_up_from_an_old_segment(|_| {}).await;
+    assert!(!log.contains(INSTALLED), "{log}");
 }

@@ -80,7 +80,7 @@ async fn a_member_whose_directory_is_deleted_refuses_writes_and_serves_a_snapsho
     .await;
 }
 
-fn noise() -> Vec<u8> {
+pub(super) fn noise() -> Vec<u8> {
     let mut random = kelson_storage::testing::Random::new(1);
     (0..1 << 17).flat_map(|_| random.number().to_le_bytes()).collect()
 }
@@ -106,7 +106,7 @@ async fn a_member_resumes_when_its_database_is_moved_back() {
 }
 
 /// Returns the segments of the WAL of `member`, oldest first.
-fn segments(member: &Member) -> Vec<PathBuf> {
+pub(super) fn segments(member: &Member) -> Vec<PathBuf> {
     let files = fs::read_dir(member.data_dir.join("member/wal")).expect("a WAL directory");
     let mut segments: Vec<_> = files.map(|file| file.expect("a file").path()).collect();
     let is_segment = |name: &str| name.starts_with('0') && name.ends_with(".wal");

@@ -32,8 +32,7 @@ impl WalReader {
                 return None;
             }
             let table = self.table.lock();
-            let is_closed = table.segments.contains_key(&(number + 1));
-            let covered_at = is_closed.then(|| table.newest_in(number).unwrap_or(0));
+            let covered_at = table.covered_at(number);
             // The log takes a segment out of the table before it renames the file.
             let is_in_log = table.segments.contains_key(&number);
             is_in_log.then_some(MissingSegment { path, covered_at })

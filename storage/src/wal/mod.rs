@@ -67,9 +67,8 @@ use segment::{Header, Segment, Spare};
 use spares::Spares;
 
 pub use deleted::MissingSegment;
-pub use reader::WalReader;
+pub use reader::{BadSegment, WalReader};
 pub use salvage::Salvaged;
-pub use unread::BadSegment;
 
 /// Minimum size of a segment, in bytes: enough for its header, its state record and a few groups.
 const SEGMENT_BYTES_MIN: u64 = 4096;

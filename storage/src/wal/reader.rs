@@ -124,6 +124,13 @@ impl Table {
         count.checked_sub(1).map(|place| self.first() + place)
     }
 
+    /// Returns the index that a checkpoint must have reached for recovery to do without the segments up to
+    /// `number`; `None` if that segment is being written.
+    pub(super) fn covered_at(&self, number: u64) -> Option<u64> {
+        let is_closed = self.segments.last_key_value().is_some_and(|(newest, _)| *newest > number);
+        is_closed.then(|| self.newest_in(number).unwrap_or(0))
+    }
+
     /// Adds the entry after the last one.
     pub(super) fn push(&mut self, location: Location) {
         self.entries.push_back(location);
@@ -174,6 +181,23 @@ impl Table {
     }
 }
 
+/// A segment that is corrupt or cannot be read.
+#[derive(Debug)]
+pub struct BadSegment {
+    /// What is wrong with it.
+    pub fault: Fault,
+    /// The index that a checkpoint must have reached for the member to do without this segment and the older
+    /// ones. It is `None` for the segment that is being written, which recovery always needs.
+    pub covered_at: Option<u64>,
+}
+
+impl BadSegment {
+    /// Returns the fault with which a member stops if it needs this segment.
+    pub fn into_fault(self) -> Fault {
+        super::recovery::with_remedy(self.fault)
+    }
+}
+
 /// The index that follows a position.
 pub(super) fn next_index(position: Option<LogPosition>) -> u64 {
     position.map_or(0, |position| position.index + 1)
@@ -213,17 +237,38 @@ impl WalReader {
     ///
     /// [`Fault::Damaged`] when a record is corrupt, [`Fault::Io`] when it cannot be read.
     pub fn read(&self, from: u64, to_exclusive: u64, max_bytes: usize) -> Result<Vec<WalEntry>, Fault> {
+        self.try_read(from, to_exclusive, max_bytes).map_err(BadSegment::into_fault)
+    }
+
+    /// Like [`WalReader::read`], for a caller that may be able to do without the entries.
+    ///
+    /// # Errors
+    ///
+    /// The first segment of those entries that is corrupt or cannot be read.
+    pub fn try_read(
+        &self,
+        from: u64,
+        to_exclusive: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<WalEntry>, BadSegment> {
         let runs = loop {
             match self.runs(from, to_exclusive, max_bytes) {
                 Ok(runs) => break runs,
-                Err(unread) => self.locate_entries(unread).map_err(super::recovery::with_remedy)?,
+                Err(unread) => {
+                    self.locate_entries(unread).map_err(|fault| self.bad_segment(unread, fault))?
+                }
             }
         };
         let mut entries = Vec::with_capacity(runs.iter().map(|run| run.entries.len()).sum());
         for run in runs {
-            run.read_into(&mut entries)?;
+            run.read_into(&mut entries).map_err(|fault| self.bad_segment(run.segment.number, fault))?;
         }
         Ok(entries)
+    }
+
+    /// Describes the segment `number`, whose read has failed with `fault`.
+    pub(super) fn bad_segment(&self, number: u64, fault: Fault) -> BadSegment {
+        BadSegment { fault, covered_at: self.table.lock().covered_at(number) }
     }
 
     /// Returns the index up to which the log must be purged so that its entries span at most `files`

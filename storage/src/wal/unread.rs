@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use super::reader::{Location, WalReader};
+use super::reader::{BadSegment, Location, WalReader};
 use super::record::{ENTRY_HEAD_BYTES, HEADER_BYTES};
 use super::recovery::{self, Replayer};
 use super::sector::Sectors;
@@ -22,16 +22,6 @@ use crate::error::Fault;
 pub(super) struct Unread {
     pub(super) header: Header,
     pub(super) next: Header,
-}
-
-/// An unread segment that has failed its verification.
-#[derive(Debug)]
-pub struct BadSegment {
-    /// What is wrong with it.
-    pub fault: Fault,
-    /// The index that a checkpoint must have reached for the member to do without this segment and the older
-    /// ones.
-    pub covered_at: u64,
 }
 
 impl Unread {
@@ -79,10 +69,7 @@ impl WalReader {
         let Some(number) = newest else {
             return Ok(());
         };
-        self.locate_entries(number).map_err(|fault| BadSegment {
-            fault,
-            covered_at: self.table.lock().newest_in(number).unwrap_or(0),
-        })
+        self.locate_entries(number).map_err(|fault| self.bad_segment(number, fault))
     }
 
     /// Verifies the segment `number` and corrects the locations of its entries, if it is unread.
@@ -163,8 +150,10 @@ mod tests {
         assert_eq!(reader.read(60, 61, usize::MAX).unwrap(), [entry(1, 60, 700)]);
         let bad = (0..100).find_map(|_| reader.verify_unread().err()).unwrap();
         assert!(is_found(bad.fault));
-        reader.read(bad.covered_at, 100, usize::MAX).unwrap_err();
-        reader.read(bad.covered_at + 1, 100, usize::MAX).unwrap();
+        let covered_at = bad.covered_at.unwrap();
+        assert_eq!(reader.try_read(0, 100, usize::MAX).unwrap_err().covered_at, Some(covered_at));
+        reader.read(covered_at, 100, usize::MAX).unwrap_err();
+        reader.read(covered_at + 1, 100, usize::MAX).unwrap();
     }
 
     #[test]

@@ -89,6 +89,7 @@ pub(super) async fn start_consensus(
         Arc::new(LeaderReads::new(config.id, vote_state.clone(), membership, 2 * config.election_timeout));
     let network = Network {
         context: context.clone(),
+        log: log.log.clone(),
         snapshots,
         holds: state.holds.clone(),
         snapshot_receivers: Arc::default(),
