@@ -15,6 +15,8 @@ pub enum Difference {
     TokensAreSelfContained,
     /// A watcher that loses its permission or its password is cancelled. etcd goes on delivering events.
     WatchersFollowPermissions,
+    /// A watcher that starts far ahead of the cluster is canceled as compacted. etcd lets it wait.
+    FarAheadWatcherIsCanceled,
     /// The gateway refuses an enum name that it does not know. etcd 3.7 takes the enum's first value.
     UnknownEnumName,
     /// By default, web pages of other origins and browsers that use a foreign name are refused. etcd serves

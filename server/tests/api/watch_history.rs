@@ -5,6 +5,7 @@ use kelson_launcher::watching::{Watching, events, on_key, on_range, short};
 use kelson_launcher::{Client, soon};
 use kelson_proto::etcdserverpb as pb;
 
+use crate::api::differences::Difference;
 use crate::api::harness::Cluster;
 
 fn from(start_revision: i64, request: pb::WatchCreateRequest) -> pb::WatchCreateRequest {
@@ -67,6 +68,30 @@ async fn a_revision_of_the_future_is_waited_for() {
     client.put("k", "still before").await;
     client.put("k", "then").await;
     assert_eq!(watching.events(1).await, [format!("PUT k=then @{}", now + 2)]);
+}
+
+#[tokio::test]
+async fn only_a_revision_that_needs_a_raise_is_canceled_as_compacted() {
+    if !Difference::FarAheadWatcherIsCanceled.applies() {
+        return;
+    }
+    let cluster = Cluster::fresh(1, &[]).await;
+    let client = cluster.client(0);
+    let now = put_many(&client, "k", 2).await + 1;
+    let mut watching = client.watch();
+    // etcd's gRPC proxy watches at the second of these.
+    for waiting in [now + 100_000, i64::MAX - 2, i64::MAX] {
+        watching.created(from(waiting, on_key("k"))).await;
+    }
+    let id = watching.created(from(now + 100_001, on_key("k"))).await;
+    assert_compacted(&mut watching, id, 1).await;
+
+    client.compact(now).await.expect("compaction succeeds");
+    // A raise by the clock, and by a Unix time in nanoseconds.
+    for raised in [3_200_000_000_000, 1_800_000_000_000_000_000] {
+        let id = watching.created(from(raised, on_key("k"))).await;
+        assert_compacted(&mut watching, id, now).await;
+    }
 }
 
 #[tokio::test]

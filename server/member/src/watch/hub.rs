@@ -22,6 +22,7 @@ use kelson_storage::mutant;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::client::{Client, Library};
+use super::far_ahead::FarAhead;
 use super::index::GroupIndex;
 use super::permissions;
 use super::range::{EmptyRange, WatchedRange};
@@ -68,6 +69,7 @@ pub(crate) struct Hub {
     /// The unsynced watchers, ordered by the first revision that each still needs.
     pub(super) unsynced: BTreeSet<(u64, Slot)>,
     pub(super) schedule: Schedule,
+    pub(super) far_ahead: FarAhead,
     /// Events queued since startup.
     pub(super) events: u64,
     /// Reused buffer: the watchers that match one event.
@@ -108,6 +110,7 @@ impl Hub {
             synced: GroupIndex::new(),
             unsynced: BTreeSet::new(),
             schedule: Schedule::default(),
+            far_ahead: FarAhead::default(),
             events: 0,
             matched: Vec::new(),
             selected: Vec::new(),
@@ -286,6 +289,7 @@ impl Hub {
         self.just_created = (start == 0 && state.client.library == Library::EtcdClient).then_some(slot);
         if start > current {
             cover!("watch_from_future");
+            self.far_ahead.note(slot, start, current);
         } else if start > 0 {
             cover!("watch_from_past");
         }
@@ -433,7 +437,10 @@ impl Hub {
         let watcher = self.watchers.at_mut(slot);
         let place = std::mem::replace(&mut watcher.place, Place::Ended);
         match place {
-            Place::Synced { .. } => self.synced.remove(&watcher.range, slot),
+            Place::Synced { .. } => {
+                self.synced.remove(&watcher.range, slot);
+                self.far_ahead.forget(slot);
+            }
             Place::Unsynced { position, rank } => {
                 let was_listed = self.unsynced.remove(&(position, slot));
                 debug_assert!(was_listed, "an unsynced watcher was missing from its group");

@@ -46,10 +46,12 @@
 //! | `permissions.rs`, `client.rs` | cancels watchers that lose their permission, in a form that their client understands |
 //! | `index.rs`, `encode.rs` | finds the watchers of a key, and encodes an event once for all of them |
 //! | `resume.rs` | finds out whether a client could resume its watchers on another member |
+//! | `far_ahead.rs` | cancels watchers whose start revision is from before a return to lower revisions |
 //! | `slow.rs` | describes unsynced watchers for the status page |
 
 mod client;
 mod encode;
+mod far_ahead;
 mod fragment;
 mod history;
 mod hub;
@@ -76,6 +78,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use kelson_raft::metrics::Gauge;
 use kelson_raft::node::Node;
 use kelson_storage::error::Fault;
@@ -88,7 +91,7 @@ pub(crate) use self::slow::SlowWatcher;
 use self::source::{Source, StoreSource};
 use self::stream::Message;
 pub use self::stream::{WatchRequestError, WatchRequests, WatchResponses, WatchStream};
-use self::task::{Gauges, HubTask};
+use self::task::{CatchUp, Gauges, HubTask};
 
 /// Default interval between progress notifications to an idle watcher that requested them. Each period is up
 /// to 10% longer, so that streams are not all notified together. Source: etcd
@@ -145,7 +148,9 @@ impl WatchHub {
     pub fn start(node: Node, options: WatchOptions) -> (Self, impl Future<Output = Result<(), Fault>>) {
         let identity = Identity { cluster_id: node.cluster_id(), member_id: node.id() };
         let source = Arc::new(StoreSource::new(node.reader().clone()));
-        Self::over(source, identity, node.applied_revisions(), options, node.watchers_flag())
+        let (applied, has_watchers) = (node.applied_revisions(), node.watchers_flag());
+        let catch_up = Box::new(move || catch_up(node.clone()).boxed());
+        Self::over(source, identity, applied, catch_up, options, has_watchers)
     }
 
     /// Creates a hub over any event source, so that tests can supply their own.
@@ -153,6 +158,7 @@ impl WatchHub {
         source: Arc<S>,
         identity: Identity,
         applied: watch::Receiver<u64>,
+        catch_up: CatchUp,
         options: WatchOptions,
         has_watchers: Arc<AtomicBool>,
     ) -> (Self, impl Future<Output = Result<(), Fault>>) {
@@ -165,7 +171,8 @@ impl WatchHub {
             gauges: gauges.clone(),
             pending_events: Arc::default(),
         };
-        let task = HubTask::new(source, identity, applied, inbox, options.progress_interval, gauges);
+        let task =
+            HubTask::new(source, identity, applied, catch_up, inbox, options.progress_interval, gauges);
         (hub, task.run())
     }
 
@@ -196,5 +203,14 @@ impl WatchHub {
     pub(crate) fn open_stream_from(&self, client: Client) -> WatchStream {
         let id = self.next_stream.fetch_add(1, Ordering::Relaxed);
         WatchStream::open(id, client, self.messages.clone(), self.fragment_bytes, self.pending_events.clone())
+    }
+}
+
+/// Waits until `node` has applied everything that was committed at the time of the call, however long it has
+/// no leader.
+async fn catch_up(node: Node) {
+    while node.read_index().await.is_err() {
+        // A node that is stopping fails immediately.
+        tokio::time::sleep(node.election_timeout()).await;
     }
 }

@@ -1,9 +1,9 @@
 //! [`HubTask`]: the task that owns the [`Hub`], the state machine behind all watch streams.
 //!
-//! The task wakes when apply advances, when a stream sends a message, when a read of history ends, or when a
-//! progress notification is due. It works in bounded slices so that it never blocks the runtime for long. A
-//! revision is never split, so a large one is handled on the blocking pool. So is a slice whose `prev_kv`
-//! needs the disk.
+//! The task wakes when apply advances, when a stream sends a message, when a read of history ends, when the
+//! member has caught up for a watcher that starts far ahead, or when a progress notification is due. It works
+//! in bounded slices so that it never blocks the runtime for long. A revision is never split, so a large one
+//! is handled on the blocking pool. So is a slice whose `prev_kv` needs the disk.
 //!
 //! The task reads no history itself. That happens on the blocking pool, so catching up does not delay synced
 //! watchers. Only a watcher's last few events come from the ring, and are encoded here as those of a synced
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use kelson_storage::error::Fault;
@@ -49,6 +49,9 @@ const READS_MAX: usize = 2;
 
 /// The result of one read of history.
 type Read = Result<Vec<FinishedTurn>, Fault>;
+
+/// Returns a future that resolves once the store has everything that the cluster has committed by now.
+pub(crate) type CatchUp = Box<dyn Fn() -> BoxFuture<'static, ()> + Send>;
 
 /// [`WatchCounts`] as atomics, written by the task and read through the hub's handles.
 #[derive(Default)]
@@ -90,6 +93,9 @@ pub(crate) struct HubTask<S> {
     hub: Hub,
     source: Arc<S>,
     applied: watch::Receiver<u64>,
+    catch_up: CatchUp,
+    /// The wait of the running check of the watchers that start far ahead.
+    catching_up: Option<BoxFuture<'static, ()>>,
     inbox: mpsc::UnboundedReceiver<Message>,
     /// Messages taken from the inbox and not yet handled; at most [`SLICE_MESSAGES`].
     messages: Vec<Message>,
@@ -112,6 +118,7 @@ impl<S: Source> HubTask<S> {
         source: Arc<S>,
         identity: Identity,
         applied: watch::Receiver<u64>,
+        catch_up: CatchUp,
         inbox: mpsc::UnboundedReceiver<Message>,
         progress_interval: Duration,
         gauges: Arc<Gauges>,
@@ -121,6 +128,8 @@ impl<S: Source> HubTask<S> {
             hub: Hub::new(identity, revision),
             source,
             applied,
+            catch_up,
+            catching_up: None,
             inbox,
             messages: Vec::new(),
             history: Arc::default(),
@@ -156,6 +165,7 @@ impl<S: Source> HubTask<S> {
                     None => return Ok(()),
                 },
                 Some(read) = self.reads.next() => self.ended_read = Some(read),
+                Some(()) = OptionFuture::from(self.catching_up.as_mut()) => self.finish_far_ahead_check(),
                 () = sleep_until(due) => {}
             }
         }
@@ -189,6 +199,7 @@ impl<S: Source> HubTask<S> {
             self = self.finish_read(read?).await?;
         }
         self.begin_reads();
+        self.check_far_ahead();
         self.progress_ticks();
         let busy = !self.pending.is_empty() || !self.inbox.is_empty();
         Ok((self, busy))
@@ -315,6 +326,22 @@ impl<S: Source> HubTask<S> {
         if self.reads.is_empty() {
             self.history.trim(self.hub.unsynced_count() > 0);
         }
+    }
+
+    /// Finishes the check of the watchers that start far ahead if the member has caught up, and begins the
+    /// next one. A busy task never waits, so it would not notice the former otherwise.
+    fn check_far_ahead(&mut self) {
+        if self.catching_up.as_mut().and_then(FutureExt::now_or_never).is_some() {
+            self.finish_far_ahead_check();
+        }
+        if self.catching_up.is_none() && self.hub.begin_far_ahead_check() {
+            self.catching_up = Some((self.catch_up)());
+        }
+    }
+
+    fn finish_far_ahead_check(&mut self) {
+        self.catching_up = None;
+        self.hub.finish_far_ahead_check(self.source.compacted(), self.source.present());
     }
 
     fn progress_ticks(&mut self) {

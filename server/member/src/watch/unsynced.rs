@@ -145,9 +145,9 @@ impl Hub {
         }
     }
 
-    /// Cancels a watcher that needs revisions below `compacted`. It keeps its id until the client cancels it
+    /// Cancels a watcher with the compact revision `compacted`. It keeps its id until the client cancels it
     /// too.
-    fn end_compacted(&mut self, slot: Slot, compacted: u64, present: Present) {
+    pub(super) fn end_compacted(&mut self, slot: Slot, compacted: u64, present: Present) {
         kelson_storage::cover!("watch_compacted");
         self.leave_groups(slot);
         let watcher = self.watchers.at(slot);

@@ -41,6 +41,7 @@ impl Setup {
             Arc::new(StoreSource::new(store.reader())),
             IDENTITY,
             seen,
+            Box::new(|| futures::future::ready(()).boxed()),
             options,
             Arc::default(),
         );

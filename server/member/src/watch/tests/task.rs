@@ -11,8 +11,9 @@ use kelson_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kelson_storage::error::Fault;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
+use crate::watch::far_ahead::REVISIONS_AHEAD_MAX;
 use crate::watch::stream::STREAM_REQUESTS_MAX;
 use crate::watch::testing::world::{Chronicle, IDENTITY, World};
 use crate::watch::{WatchHub, WatchOptions, WatchRequestError, WatchResponses};
@@ -22,6 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(600);
 struct Setup {
     store: Arc<Chronicle>,
     applied: watch::Sender<u64>,
+    /// Each permit lets the member catch up with its leader once.
+    leader: Arc<Semaphore>,
     hub: WatchHub,
     has_watchers: Arc<AtomicBool>,
     task: futures::future::BoxFuture<'static, Result<(), Fault>>,
@@ -33,8 +36,13 @@ impl Setup {
         let (applied, seen) = watch::channel(store.revision());
         let options = WatchOptions { progress_interval: INTERVAL, fragment_bytes };
         let has_watchers = Arc::<AtomicBool>::default();
-        let (hub, task) = WatchHub::over(store.clone(), IDENTITY, seen, options, has_watchers.clone());
-        Self { store, applied, hub, has_watchers, task: task.boxed() }
+        let leader = Arc::new(Semaphore::new(0));
+        let permits = leader.clone();
+        let catch_up =
+            Box::new(move || permits.clone().acquire_owned().map(|permit| permit.unwrap().forget()).boxed());
+        let (hub, task) =
+            WatchHub::over(store.clone(), IDENTITY, seen, catch_up, options, has_watchers.clone());
+        Self { store, applied, leader, hub, has_watchers, task: task.boxed() }
     }
 
     fn put(&self, key: &'static str, value: &str) {
@@ -314,4 +322,45 @@ async fn task_ends_with_the_node_or_with_the_last_handle() {
     let _node_lives = setup.applied;
     drop(setup.hub);
     assert!(setup.task.await.is_ok());
+}
+
+/// The first start revision that is far ahead of an empty store.
+const FAR_AHEAD: i64 = REVISIONS_AHEAD_MAX.cast_signed() + 2;
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_far_ahead_is_canceled_only_by_a_catch_up_that_began_after_its_creation() {
+    let mut setup = Setup::new(usize::MAX);
+    let mut first = setup.resume("a", FAR_AHEAD);
+    assert!(setup.next(&mut first).await.created);
+    let mut second = setup.resume("a", FAR_AHEAD);
+    assert!(setup.next(&mut second).await.created);
+    for responses in [&mut first, &mut second] {
+        assert!(setup.is_silent(responses, INTERVAL).await);
+        setup.leader.add_permits(1);
+        let response = setup.next(responses).await;
+        assert_eq!((response.canceled, response.compact_revision), (true, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_that_is_far_ahead_only_of_a_lagging_member_stays() {
+    let mut setup = Setup::new(usize::MAX);
+    let mut responses = setup.resume("a", FAR_AHEAD);
+    assert!(setup.next(&mut responses).await.created);
+    setup.put("a", "x");
+    setup.leader.add_permits(1);
+    assert!(setup.is_silent(&mut responses, INTERVAL).await);
+    assert_eq!(setup.leader.available_permits(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_does_not_inherit_the_check_of_an_earlier_one_in_its_slot() {
+    let mut setup = Setup::new(usize::MAX);
+    let mut closed = setup.resume("a", FAR_AHEAD);
+    assert!(setup.next(&mut closed).await.created);
+    drop(closed);
+    let mut responses = setup.resume("a", FAR_AHEAD);
+    assert!(setup.next(&mut responses).await.created);
+    setup.leader.add_permits(1);
+    assert!(setup.is_silent(&mut responses, INTERVAL).await);
 }
