@@ -299,6 +299,7 @@ impl Connection {
         if guess.is_some() && !is_target {
             return Err(WRONG_ADDRESS.into());
         }
+        context.directory.note_history(answer.history);
         if answer.cluster_id != context.cluster_id {
             return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));
         }

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use kelson_proto::peer;
 use kelson_storage::store::StoreReader;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::bulletin::BulletinSlot;
@@ -43,7 +42,9 @@ pub(crate) struct Directory {
     contacts: watch::Sender<BTreeMap<u64, Contact>>,
     /// By member: why the last attempt to reach it has failed.
     failures: Mutex<BTreeMap<u64, String>>,
-    has_leader: AtomicBool,
+    has_leader: watch::Sender<bool>,
+    /// Notified whenever the member at a peer's URL has a quorum, and does not list this member.
+    pub(crate) unlisted: Notify,
     /// Whether this member knows that it was removed.
     removed: watch::Sender<bool>,
     /// The versions and progress of the peers.
@@ -69,7 +70,8 @@ impl Directory {
             store,
             contacts: watch::Sender::default(),
             failures: Mutex::default(),
-            has_leader: AtomicBool::new(false),
+            has_leader: watch::Sender::new(false),
+            unlisted: Notify::new(),
             removed: watch::Sender::new(false),
         }
     }
@@ -200,7 +202,20 @@ impl Directory {
 
     /// Records whether this member knows a live leader.
     pub(crate) fn set_has_leader(&self, has_leader: bool) {
-        self.has_leader.store(has_leader, Ordering::Relaxed);
+        self.has_leader.send_replace(has_leader);
+    }
+
+    /// Resolves once this member knows a live leader that this process has heard from.
+    pub(crate) async fn leader_heard(&self) {
+        // The sender is a field of `self`, so the channel stays open.
+        drop(self.has_leader.subscribe().wait_for(|has_leader| *has_leader).await);
+    }
+
+    /// Records the `history` with which the member at a peer's URL has responded, whatever its cluster is.
+    pub(crate) fn note_history(&self, history: Option<peer::HistoryReport>) {
+        if history.is_some_and(|history| history.has_quorum && !history.lists_receiver) {
+            self.unlisted.notify_one();
+        }
     }
 
     /// Whether this member is the only voter, or has a leader and is connected to a quorum that does not need
@@ -209,7 +224,7 @@ impl Directory {
         let voters: Vec<u64> = voters_of(&self.members()).collect();
         let contacts = self.contacts.borrow();
         let present = voters.iter().filter(|id| **id == self.id || **id != peer && contacts.contains_key(id));
-        voters == [self.id] || self.has_leader.load(Ordering::Relaxed) && 2 * present.count() > voters.len()
+        voters == [self.id] || *self.has_leader.borrow() && 2 * present.count() > voters.len()
     }
 
     /// Returns a receiver of the connected peers.

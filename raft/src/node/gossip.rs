@@ -177,6 +177,7 @@ async fn exchange(context: &PeerContext, peer: u64, session: &Session) -> io::Re
     let (expected, began) = (statuses.applied_anywhere(), Instant::now());
     let report = request_reports(context, peer, session).await?;
     health.responded(peer, report.health.clone().unwrap_or_default(), began.elapsed());
+    context.directory.note_history(report.history);
     let exchange = context.response_of(peer, &report, report.history, began);
     let met = guard.check_peer_again(exchange, health.election_timeout / 10);
     met.await.map_err(invalid)?;

@@ -5,8 +5,8 @@
 //! comparison (`consistency.rs`), the contact with every peer (`gossip.rs`, `contact.rs`,
 //! `delivery_probe.rs`, `roll_call.rs`, `test_dial.rs`), the effects of applied membership changes
 //! (`roster.rs`), a joiner's progress reports (`catch_up.rs`), the
-//! free space (`space.rs`), and the choice of the session in command ids (`session.rs`). `peers.rs`
-//! gives the server one view of the other members.
+//! free space (`space.rs`), a replica whose voters were replaced (`superseded.rs`), and the choice of the
+//! session in command ids (`session.rs`). `peers.rs` gives the server one view of the other members.
 
 mod catch_up;
 mod consistency;
@@ -27,6 +27,7 @@ mod roster;
 mod session;
 mod space;
 mod start;
+mod superseded;
 mod test_dial;
 mod unapplied;
 
@@ -134,6 +135,8 @@ pub(crate) struct Inner {
     pub(crate) storage: StorageThread,
     space: Arc<space::SpaceState>,
     holds: Arc<Holds>,
+    /// See [`Node::superseded_changes`].
+    superseded: Option<watch::Receiver<bool>>,
     pub(crate) threads: Mutex<Option<Threads>>,
     pub(crate) changes: Arc<ChangeOrigin>,
     /// The key that encrypts new data.

@@ -2,11 +2,11 @@
 //!
 //! `e2e/docs/test_replicas.py` runs the procedures of `docs/sites.md`.
 
-use kelson_launcher::client::{assert_refused, put, put_leased, single, with_metadata};
+use kelson_launcher::client::{assert_refused, kv_pairs, put, put_leased, single, with_metadata};
 use kelson_launcher::http::get;
 use kelson_launcher::membership::{added_id, initial_cluster};
 use kelson_launcher::watching::on_key;
-use kelson_launcher::{command, eventually};
+use kelson_launcher::{Member, command, command_in, copy, eventually, outcome};
 use kelson_proto::etcdserverpb as pb;
 use tonic::Code;
 
@@ -207,4 +207,134 @@ async fn a_replica_that_was_forced_refuses_its_flag_and_spares_the_voter() {
     cluster.wipe(REPLICA);
     start_replica(&mut cluster, REPLICA).await;
     cluster.client(REPLICA).put("k", "v").await;
+}
+
+/// What a replica says once its voters were replaced.
+const SUPERSEDED: &str = "another cluster has replaced the voters";
+
+/// Returns the value of `k` in the member's own data, which is empty if the key is missing.
+async fn local_value(member: &Member) -> Result<bytes::Bytes, tonic::Status> {
+    let response = member.client().range(pb::RangeRequest { serializable: true, ..single("k") }).await?;
+    Ok(kv_pairs(&response.kvs).pop().unwrap_or_default().value)
+}
+
+async fn serves(member: &Member, value: &str) {
+    eventually(value, async || local_value(member).await.is_ok_and(|found| found == value)).await;
+}
+
+/// Runs `kelson snapshot save` with the arguments in `line` against `member`.
+fn save_snapshot(member: &Member, line: &str) {
+    let mut save = command_in(&kelson(), &member.scratch);
+    save.args(["snapshot", "save", "--endpoints", member.endpoint()]).args(line.split_whitespace());
+    outcome(&mut save).expect("a snapshot");
+}
+
+/// Returns a stopped voter, and a replica at which `k` is `discarded`. The value is `kept` in `backup.db`.
+async fn before_a_restore() -> Members {
+    let mut cluster = Members::start_single(&[]).await;
+    cluster.client(VOTER).put("k", "kept").await;
+    save_snapshot(&cluster[VOTER], "backup.db");
+    start_replica(&mut cluster, REPLICA).await;
+    cluster.client(REPLICA).put("k", "discarded").await;
+    cluster.kill(VOTER);
+    cluster
+}
+
+fn restore_voter(cluster: &mut Members) {
+    cluster[VOTER].wipe();
+    cluster[VOTER].restore(&kelson(), "backup.db").expect("the restore");
+    cluster.spawn(VOTER);
+}
+
+#[tokio::test]
+async fn a_replica_refuses_reads_after_a_restore_of_its_voter_and_keeps_its_data() {
+    let mut cluster = before_a_restore().await;
+    let mut watch = cluster.client(REPLICA).watch();
+    watch.created(on_key("k")).await;
+    // The token is unchanged, and so are the ids of the cluster and of the voter.
+    restore_voter(&mut cluster);
+
+    let ending = watch.next_or_end().await.unwrap().unwrap_err();
+    assert!(ending.code() == Code::FailedPrecondition && ending.message().contains(SUPERSEDED), "{ending}");
+    let refusal = local_value(&cluster[REPLICA]).await.unwrap_err();
+    assert!(refusal.code() == Code::Unavailable && refusal.message().contains(SUPERSEDED), "{refusal}");
+    // A restart would not help, and would interrupt the snapshot.
+    for (probe, status) in [("/readyz?exclude=linearizable_read", 503), ("/livez", 200)] {
+        assert_eq!(get(cluster.endpoint(REPLICA), probe).await.0, status, "{probe}");
+    }
+    prints(&cluster, "status", REPLICA, "has replaced the voters").await;
+
+    save_snapshot(&cluster[REPLICA], "--allow-stale rescued.db");
+    let mut rescued = Member::new(&cluster[REPLICA].scratch, "rescued", &[]);
+    rescued.restore(&kelson(), "rescued.db").unwrap();
+    rescued.start(&kelson(), &[]);
+    serves(&rescued, "discarded").await;
+
+    cluster.kill(REPLICA);
+    cluster[REPLICA].wipe();
+    start_replica(&mut cluster, REPLICA).await;
+    serves(&cluster[REPLICA], "kept").await;
+}
+
+#[tokio::test]
+async fn a_replica_remembers_a_restore_with_a_new_token_until_that_is_undone() {
+    let mut cluster = before_a_restore().await;
+    let original = cluster.data(VOTER).with_extension("original");
+    copy(cluster.data(VOTER), &original);
+    cluster.set_flag(VOTER, "initial-cluster-token", "restored");
+    restore_voter(&mut cluster);
+    cluster[REPLICA].logs(SUPERSEDED).await;
+
+    cluster.kill(VOTER);
+    cluster.kill(REPLICA);
+    cluster.spawn(REPLICA);
+    eventually("the refusal", async || {
+        local_value(&cluster[REPLICA]).await.unwrap_err().message().contains(SUPERSEDED)
+    })
+    .await;
+
+    cluster[VOTER].wipe();
+    copy(&original, cluster.data(VOTER));
+    cluster.spawn(VOTER);
+    serves(&cluster[REPLICA], "discarded").await;
+    cluster[REPLICA].logs("follows a leader again").await;
+    cluster.kill(VOTER);
+    cluster.kill(REPLICA);
+    cluster.spawn(REPLICA);
+    serves(&cluster[REPLICA], "discarded").await;
+}
+
+#[tokio::test]
+async fn a_replica_that_follows_its_leader_ignores_another_cluster_at_the_address_of_a_voter() {
+    let mut cluster = Members::start_light(&kelson(), &[LENIENT]).await;
+    let replica = cluster.reserve(&[]);
+    start_replica(&mut cluster, replica).await;
+    let leader = cluster.leader(replica).await;
+    let stranger = (leader + 1) % 3;
+    cluster.kill(stranger);
+    cluster[stranger].wipe();
+    Member::bootstrap(&mut cluster.members[stranger..=stranger]);
+    cluster.spawn(stranger);
+    cluster[replica].logs("cluster ID mismatch").await;
+
+    // This is twice as long as the replica waits for a leader.
+    tokio::time::sleep(std::time::Duration::from_secs(4)).await;
+    cluster.client(leader).put("k", "v").await;
+    serves(&cluster[replica], "v").await;
+    assert!(!cluster.log(replica).contains(SUPERSEDED));
+}
+
+#[tokio::test]
+async fn a_replica_that_is_cut_off_serves_and_cancels_a_watch_far_ahead_only_once_it_has_caught_up() {
+    let mut cluster = before_a_restore().await;
+    let mut watch = cluster.client(REPLICA).watch();
+    let far_ahead = watch.created(pb::WatchCreateRequest { start_revision: 1 << 40, ..on_key("k") }).await;
+    // The next response would be a cancellation, if a member without a leader sent one.
+    assert!(cluster.client(REPLICA).range(single("k")).await.is_err());
+    watch.created(on_key("other")).await;
+    serves(&cluster[REPLICA], "discarded").await;
+
+    cluster.spawn(VOTER);
+    let response = watch.next().await;
+    assert_eq!((response.watch_id, response.canceled, response.compact_revision), (far_ahead, true, 1));
 }

@@ -29,7 +29,7 @@ use self::storage::{open_amnesia_guard, open_quarantine, refuse_removed, start_l
 use super::conversion::Conversion;
 use super::recovery::{Opened, Replay, recover, unusable};
 use super::relay::derive;
-use super::{Inner, Threads};
+use super::{Inner, Threads, superseded};
 use crate::amnesia::restore::NO_CANDIDATE;
 use crate::config::NodeConfig;
 use crate::environment::Environment;
@@ -108,6 +108,9 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
         key,
     };
     base.tasks.spawn(conversion.run());
+    let superseded =
+        superseded::start(&base.environment, &base.config, &consensus.context, &base.tasks).await;
+    let superseded = superseded.map_err(|blocked| fault_of(blocked, &base.config))?;
 
     Ok(Inner {
         key,
@@ -132,6 +135,7 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
         storage: state.storage,
         space: state.space,
         holds: state.holds,
+        superseded,
         threads: Mutex::new(Some(Threads { log: log.thread, storage: state.thread })),
         changes,
     })

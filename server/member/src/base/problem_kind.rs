@@ -95,6 +95,9 @@ problem_kinds! {
         "Check the device and the kernel log, and replace the member if the disk does not recover.";
     MissingFile: "missing_file", Critical, "docs/recovery/deleted-files.md",
         "Do not stop the member before you have a snapshot.";
+    Superseded: "superseded", Critical, "docs/sites.md#after-a-restore-of-the-voters",
+        "If you need its data, run `kelson snapshot save --allow-stale` against it. Then stop it, delete its \
+         data, and add it to the new cluster.";
     SlowDisk: "slow_disk", Fault, "docs/operations.md#disk-latency",
         "Stop other I/O on it, or move the member to a faster disk.";
     FullDisk: "full_disk", Advice, "docs/operations.md#when-space-runs-short",

@@ -24,11 +24,13 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use http::{HeaderMap, Method, StatusCode, header};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Body;
 use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest};
+use kelson_proto::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message;
 use tower::Service;
 
@@ -40,7 +42,7 @@ use crate::api::services::concurrency::{election, lock};
 use crate::api::services::kv::Reply;
 use crate::api::services::watch_move::Moves;
 use crate::api::services::{
-    ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, watch,
+    ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, superseded, watch,
 };
 use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::{CALL_COST_BYTES, Source};
@@ -309,6 +311,7 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
             };
             let responses = watch::watch_of(library, moves, call.context.clone(), call.messages.decoded());
             let responses = precheck::guard_stream(&call.context, &call.headers, needs, responses);
+            let responses = superseded::guard_stream(&call.context.node, responses);
             Ok(chunked_stream_reply(responses, watch::detach_events))
         }
 
@@ -380,7 +383,7 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
         "/v3electionpb.Election/Campaign" => unary!(call, election::campaign),
         "/v3electionpb.Election/Proclaim" => unary!(call, election::proclaim),
         "/v3electionpb.Election/Leader" => repeatable!(call, election::leader),
-        "/v3electionpb.Election/Observe" => server_stream!(call, election::observe),
+        "/v3electionpb.Election/Observe" => server_stream!(call, observe),
         "/v3electionpb.Election/Resign" => unary!(call, election::resign),
 
         "/grpc.health.v1.Health/Check" => unary!(call, health::check),
@@ -395,6 +398,15 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
 
         _ => Err(unknown_path(path)),
     }
+}
+
+/// Serves Observe, which ends on a superseded replica as a watch does.
+async fn observe(
+    context: Arc<ServiceContext>,
+    request: LeaderRequest,
+) -> Result<BoxStream<'static, Result<LeaderResponse, ClientError>>, ClientError> {
+    let replies = election::observe(context.clone(), request).await?;
+    Ok(superseded::guard_stream(&context.node, replies))
 }
 
 /// Calls a handler whose response size is unknown in advance. If the budget has no room, the response is

@@ -1,5 +1,5 @@
 //! The `grpc.health.v1` service. The server as a whole (the empty service name) reports SERVING unless its
-//! disk is stalled; no other name is registered.
+//! disk is stalled or it is a superseded replica; no other name is registered.
 //!
 //! A client with health checking then moves to another member, as it does while etcd defragments. The loss of
 //! the quorum changes nothing, as in etcd: all members would report it, and such a client would lose
@@ -25,10 +25,8 @@ fn reply(status: ServingStatus) -> HealthCheckResponse {
 }
 
 fn status(node: &Node) -> ServingStatus {
-    match node.health(node.id()).and_then(|health| health.stall) {
-        Some(_) => ServingStatus::NotServing,
-        None => ServingStatus::Serving,
-    }
+    let is_stalled = node.health(node.id()).is_some_and(|health| health.stall.is_some());
+    if is_stalled || node.is_superseded() { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
 
 /// Whether the named service serves.

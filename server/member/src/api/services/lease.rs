@@ -159,6 +159,7 @@ pub async fn leases(
     context: &ServiceContext,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, ClientError> {
+    super::superseded::check(&context.node)?;
     let ids = context.leases.leases_ordered();
     let auth = context.reader().auth();
     if auth.check_root(context.actor()).is_err() {

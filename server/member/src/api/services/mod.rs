@@ -24,6 +24,7 @@ pub(crate) mod prefix_quota;
 pub mod quota;
 pub(crate) mod reflection;
 pub(crate) mod snapshot;
+pub(crate) mod superseded;
 pub(crate) mod volumes;
 pub mod watch;
 pub(crate) mod watch_move;

@@ -84,7 +84,8 @@ impl Member for Running {
     }
 
     fn is_learner(&self) -> bool {
-        let refuses_clients = self.node.status().is_learner && !self.node.has_replica_flag();
+        let serves_as_replica = self.node.has_replica_flag() && !self.node.is_superseded();
+        let refuses_clients = self.node.status().is_learner && !serves_as_replica;
         // A rolling update must not take a voter that is still catching up for one that counts towards the
         // quorum.
         refuses_clients || self.node.joining_voters().contains(&self.node.id())

@@ -86,11 +86,14 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems
 }
 
-/// Puts the critical problems first, and advice last. A missing file or quorum comes before all others,
-/// because their remedies could lose data or need a quorum.
+/// Puts the critical problems first, and advice last. A missing file or quorum, or a superseded replica,
+/// comes first of all, because the other remedies could lose data or need a quorum.
 pub(super) fn sort(problems: &mut [Problem]) {
     problems.sort_by_key(|problem| {
-        let is_first = matches!(problem.kind(), Some(ProblemKind::MissingFile | ProblemKind::NoQuorum));
+        let is_first = matches!(
+            problem.kind(),
+            Some(ProblemKind::MissingFile | ProblemKind::Superseded | ProblemKind::NoQuorum)
+        );
         (!is_first, !problem.is_critical, problem.severity)
     });
 }
@@ -109,6 +112,11 @@ pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
             format!("{} was deleted, moved or replaced, so the member refuses writes.", path.display());
         let problem = Problem::new(ProblemKind::MissingFile, member_id, text);
         report.problems.push(problem);
+    }
+    if context.node.is_superseded() {
+        let text =
+            "Another cluster has replaced the voters of this replica, so it refuses reads and watches.";
+        report.problems.push(Problem::new(ProblemKind::Superseded, member_id, text));
     }
 }
 

@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use super::reply::{self, Reply, WHOLE_BYTES_MAX};
 use super::streamed::LongReply;
 use super::{INLINE_KEYS_MAX, range_stream};
-use crate::api::services::ServiceContext;
 use crate::api::services::metrics::RequestKind;
+use crate::api::services::{ServiceContext, superseded};
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 
@@ -164,6 +164,7 @@ where
     Q: Query,
     T: Send + 'static,
 {
+    superseded::check(&context.node)?;
     loop {
         let view = context.reader().view();
         if let Some(auth) = view.auth() {
