@@ -10,6 +10,10 @@ pub const LONG_REVISION: u64 = 100_000_000_000_000;
 /// The Unix time at which [`clock_revision`] is 0, in microseconds: the start of 2026 in UTC.
 const EPOCH_MICROSECONDS: u64 = 1_767_225_600_000_000;
 
+/// A Unix time before this release, in microseconds: the start of 2027 in UTC. A clock that shows an earlier
+/// time is certainly wrong. Each release may move it up.
+pub const EARLIEST_MICROSECONDS: u64 = 1_798_761_600_000_000;
+
 /// Revisions that a recovery leaves for lost writes if the clock is behind. That covers a week at 1,600 per
 /// second.
 const LOST_REVISIONS_MAX: u64 = 1_000_000_000;
@@ -34,6 +38,36 @@ pub fn recovery_revision(microseconds: u64, known: u64) -> u64 {
         by_clock if by_clock > known => by_clock,
         _ => known.saturating_add(LOST_REVISIONS_MAX),
     }
+}
+
+/// A clock from which a recovery must not take its revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this host's clock {problem}. Correct the clock, or pass --new-revision with a revision above all that clients have \
+     seen. On a host with a correct clock, `{command}` prints one"
+)]
+pub struct WrongClock {
+    problem: &'static str,
+    /// The shell command for [`clock_revision`].
+    command: &'static str,
+}
+
+/// Returns the [`recovery_revision`], unless the clock is far off.
+///
+/// # Errors
+/// The clock is older than this release, so the result could be below that of an earlier recovery. Or it is
+/// so far ahead that the revision would get a 15th digit, which no later recovery could take back.
+pub fn checked_recovery_revision(microseconds: u64, known: u64) -> Result<u64, WrongClock> {
+    let is_long = known >= LONG_REVISION;
+    let problem = if microseconds < EARLIEST_MICROSECONDS {
+        "shows a time before this release of Kelson, so a revision from it may have been used already"
+    } else if !is_long && clock_revision(microseconds, known) >= LONG_REVISION {
+        "is decades ahead, so a revision from it would have more than 14 digits"
+    } else {
+        return Ok(recovery_revision(microseconds, known));
+    };
+    let command = if is_long { "date +%s000000" } else { "echo $(( ($(date +%s) - 1767225600) * 100000 ))" };
+    Err(WrongClock { problem, command })
 }
 
 /// A place in key history. `main` grows by one per changing command, `sub` counts the changes inside it.
@@ -114,6 +148,25 @@ mod tests {
         assert_eq!(recovery_revision(now, 99_999), 100_000);
         assert_eq!(recovery_revision(now, 100_000), 100_000 + LOST_REVISIONS_MAX);
         assert_eq!(recovery_revision(0, 7), 7 + LOST_REVISIONS_MAX);
+    }
+
+    #[test]
+    fn only_a_clock_that_is_far_off_is_refused() {
+        let (now, in_2001, in_2065) = (EARLIEST_MICROSECONDS, 978_307_200_000_000, 3_000_000_000_000_000);
+        let refusal = |clock, known| checked_recovery_revision(clock, known).unwrap_err().to_string();
+        for clock in [0, in_2001, now - 1, in_2065, u64::MAX] {
+            assert!(refusal(clock, 7).contains("- 1767225600) * 100000"));
+        }
+        assert!(refusal(in_2001, LONG_REVISION).contains("date +%s000000"));
+        for (clock, known, expected) in [
+            (now, 7, 3_153_600_000_000),
+            (now, 9_000_000_000_000, 9_001_000_000_000),
+            (now, LONG_REVISION, now),
+            (now, in_2065, in_2065 + LOST_REVISIONS_MAX),
+            (in_2065, LONG_REVISION, in_2065),
+        ] {
+            assert_eq!(checked_recovery_revision(clock, known), Ok(expected));
+        }
     }
 
     #[test]

@@ -78,6 +78,21 @@ pub fn member_flags(name: &str, data_dir: &Path, client_url: &str, peer_url: &st
     ]
 }
 
+/// Returns the variables that move a process's wall clock by `offset`, such as `-26y`. Without libfaketime,
+/// it calls [`skip`] and returns `None`.
+pub fn shifted_clock(offset: &str) -> Option<[(&'static str, String); 3]> {
+    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    if !Path::new(&library).exists() {
+        skip("libfaketime");
+        return None;
+    }
+    Some([
+        ("LD_PRELOAD", library),
+        ("FAKETIME", offset.to_owned()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ])
+}
+
 /// Reports that a test cannot run without `what`. That is a failure if `KELSON_REQUIRE_ALL` is set.
 pub fn skip(what: &str) {
     let is_required = std::env::var_os("KELSON_REQUIRE_ALL").is_some();

@@ -21,6 +21,7 @@ use kelson_raft::runtime::sim_process::SimProcess;
 use kelson_storage::auth::{Actor, ROOT};
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
+use kelson_storage::revision::EARLIEST_MICROSECONDS;
 use kelson_storage::store::StoreReader;
 use kelson_storage::testing::{FaultyDisk, Random};
 use parking_lot::Mutex;
@@ -363,6 +364,9 @@ impl Cluster {
         if let Some(archiving) = inner.archiving.get() {
             life.set_wall_clock(archiving.clock(member));
             observer = archiving.observe(observer, store.clone());
+        } else {
+            // A forced start takes its revision from the clock, and refuses one that is far off.
+            life.set_wall_clock(|| EARLIEST_MICROSECONDS);
         }
         let environment = Environment {
             disk: match inner.spaces.get() {

@@ -16,6 +16,8 @@
 //!
 //! Before all that, a voter raises its revision (`node/recovery/raise.rs`), which moves its state to a log
 //! position of its own ([`raised_position`]).
+//!
+//! Every kind of recovery also moves to a term above those that clients have seen ([`term_after_recovery`]).
 
 use kelson_storage::revision::LogPosition;
 
@@ -33,6 +35,34 @@ const TERMS_SKIPPED_MIN: u64 = 1 << 20;
 /// for [`is_restored_between`] to mistake their difference for another restore.
 pub(crate) fn term_after(term: u64, random: u64) -> u64 {
     term.saturating_add(TERMS_SKIPPED_MIN + random % (TERMS_SKIPPED_MIN / 2))
+}
+
+/// The number of elections that the surviving data may have missed, not counting other recoveries. It is far
+/// below [`TERMS_SKIPPED_MIN`], so it does not look like a restore.
+const TERMS_MISSED_MAX: u64 = 10_000;
+
+/// The terms that a recovery allows for each revision. A revision from the clock then gains more terms in a
+/// third of a second than a restore skips, and the term of a 14-digit revision is still exact as a double.
+const TERMS_PER_REVISION: u64 = 64;
+
+/// The highest term that a recovery takes from its input. It leaves room to count on within an `i64`.
+const RECOVERED_TERM_MAX: u64 = 1 << 62;
+
+/// Returns a term above all that clients have seen, for a recovery from data of term `term`.
+///
+/// Clients such as Patroni take a member for stale if its term is below one that they have seen under the
+/// same cluster id. The surviving data knows nothing of the term of an earlier recovery. So the term follows
+/// `revision`, the one at which the cluster continues: each recovery has a higher one than the last, and its
+/// members agree on it. Their own clocks would set their terms so far apart that it looked like another
+/// restore.
+pub(crate) fn term_after_recovery(term: u64, revision: Option<u64>) -> u64 {
+    let by_revision = revision.unwrap_or(0).saturating_mul(TERMS_PER_REVISION);
+    term.saturating_add(TERMS_MISSED_MAX).max(by_revision.min(RECOVERED_TERM_MAX))
+}
+
+/// Returns the term at which the log of a restored snapshot starts, given the `term` in that snapshot.
+pub fn term_of_snapshot(term: u64) -> u64 {
+    term.clamp(1, RECOVERED_TERM_MAX)
 }
 
 /// Whether a restore lies between the positions `earlier` and `later`.
@@ -77,6 +107,18 @@ pub(crate) fn are_parted(one: u64, other: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recovery_has_a_higher_term_than_one_a_second_earlier_whatever_data_survives() {
+        let (earlier, later) = (3_200_000_000_000, 3_200_000_100_000);
+        let raised = raised_position(LogPosition { term: 7, index: 40 }, earlier);
+        let seen = term_after(term_after_recovery(raised.term, Some(earlier)), TERMS_SKIPPED_MIN / 2 - 1);
+        assert!(term_after_recovery(1, Some(later)) > seen);
+        assert!(term_after_recovery(seen, Some(2)) > seen);
+        assert!(!is_restored_between(7, term_after_recovery(7, None)));
+        let highest = term_after_recovery(term_of_snapshot(u64::MAX), Some(u64::MAX));
+        assert!(i64::try_from(term_after(highest, u64::MAX)).is_ok());
+    }
 
     #[test]
     fn raised_copies_keep_their_order_and_lose_to_every_entry_after_a_restore() {

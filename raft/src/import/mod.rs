@@ -17,6 +17,7 @@ use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::wal::{Wal, WalOptions};
 
+pub use crate::amnesia::restore::term_of_snapshot;
 use crate::codec;
 use crate::type_config::{Membership, PeerNode, Vote};
 

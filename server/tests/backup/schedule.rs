@@ -55,6 +55,16 @@ fn assert_kept(member: &Member, kept: &[PathBuf]) {
     assert!((2..=3).contains(&(found.len() - kept.len())), "{kept:?} {found:?}");
 }
 
+#[tokio::test]
+async fn a_forced_member_still_deletes_its_earlier_backups() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [mut member] = cluster(scratch.path(), "m");
+    run_with_backups(&mut member, "original", 2).await;
+    member.flags.push("--force-new-cluster".to_owned());
+    assert_eq!(run_with_backups(&mut member, "forced", 1).await, 0);
+    assert_kept(&member, &[]);
+}
+
 /// Each new history has the same ids, and passes the revision of the old one.
 #[tokio::test]
 async fn the_backups_of_another_history_are_kept() {

@@ -12,6 +12,7 @@
 //! | `recovery`, `row_scan`, `newest_records`, `sorted_runs`, `index_update` | Rebuilding the state from a checkpoint |
 //! | `projected_size`, `live_size` | The size that the quota limits, and the sizes of the live keys |
 //! | `builder`, `start` | Building a checkpoint from imported rows |
+//! | `history_copy` | A copy of the database from before a raise of the revision |
 //! | `hash` | HashKV, and the rolling hash that members compare |
 //!
 //! # Locking
@@ -41,6 +42,7 @@ mod example_tests;
 mod full_volume_tests;
 mod hash;
 mod history;
+mod history_copy;
 mod index_file;
 mod index_update;
 mod lease_forecast;
@@ -86,6 +88,7 @@ pub(crate) use builder::Builder;
 pub(crate) use checkpoint::RewriteStep;
 pub use checkpoint::{CheckpointStep, Checkpointer, IndexFileAge, KeepTombstones, StepEvent};
 pub use history::SpanHistory;
+pub use history_copy::HistoryCopy;
 pub use lease_forecast::{LeaseForecast, UnappliedLeases};
 pub use pins::WaitingCompaction;
 pub use query::{RangeCursor, RangeQuery};

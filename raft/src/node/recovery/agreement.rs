@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kelson_proto::peer::ClusterReply;
 use kelson_storage::error::Fault;
-use kelson_storage::revision::LogPosition;
+use kelson_storage::revision::{LogPosition, WrongClock};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::unusable;
@@ -65,7 +65,7 @@ impl Intent {
                 Verdict::Raise => return Ok(true),
                 Verdict::Follow => return Ok(false),
                 Verdict::Wait(_) if config.recovery_revision == RecoveryRevision::ByClock => {
-                    return Err(unusable(&config.data_dir, missing_revision(self.revision)));
+                    return Err(unusable(&config.data_dir, missing_revision(Ok(self.revision))));
                 }
                 Verdict::Wait(reason) => reason,
             };
@@ -152,12 +152,22 @@ impl Intent {
 }
 
 /// Returns the refusal of a restored member that has peers and no `--new-revision`. `revision` is a safe
-/// value.
-pub fn missing_revision(revision: u64) -> String {
+/// value, unless this member's clock cannot give one.
+pub fn missing_revision(revision: Result<u64, WrongClock>) -> String {
+    let advice = match revision {
+        Ok(revision) => {
+            format!(
+                "Add --new-revision={revision}, with this same value on every member, whatever value the others print"
+            )
+        }
+        Err(clock) => {
+            format!("Give every member the same --new-revision. No value is proposed, because {clock}")
+        }
+    };
     format!(
         "cannot resume from a copy: the members must agree on a revision above all that clients have seen. The data is \
-         unchanged. Add --new-revision={revision}, with this same value on every member, whatever value the others print. \
-         In the Helm chart, set restoredRevision. If the copies lack no write, add --keep-revision on every member instead"
+         unchanged. {advice}. In the Helm chart, set restoredRevision. If the copies lack no write, add --keep-revision on \
+         every member instead"
     )
 }
 

@@ -17,12 +17,16 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
 use super::{Opened, raise, unusable};
+use crate::amnesia::restore::term_after_recovery;
 use crate::codec::payload_bytes;
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, RecoveryRevision};
 use crate::environment::Environment;
 use crate::error::shell_word;
 use crate::state_machine::apply_entry;
 use crate::type_config::{Entry, Membership, Payload, PeerNode, Vote, log_id};
+
+/// The content of `member/forced` after a refused start. The file is empty after a start that took effect.
+const REFUSED: &[u8] = b"refused";
 
 /// What a forced cluster keeps of this member's log.
 pub(crate) struct Survivor {
@@ -74,8 +78,32 @@ impl Survivor {
     }
 
     /// Whether the cluster has a voter other than member `id`.
-    pub(super) fn has_other_voters(&self, id: u64) -> bool {
+    fn has_other_voters(&self, id: u64) -> bool {
         self.membership.voter_ids().any(|voter| voter != id)
+    }
+
+    /// Whether this forced start calls for a raise of the revision. It blocks.
+    ///
+    /// Other voters may have acknowledged writes that this member lacks. A cluster's only voter lacks writes
+    /// if its data is an old copy, and nothing in that data shows it. So it raises too, but only once for as
+    /// long as the flag stays set, which `mark` records.
+    pub(super) fn must_raise(
+        &self,
+        opened: &Opened,
+        mark: &SmallFile,
+        config: &NodeConfig,
+    ) -> Result<bool, Fault> {
+        if self.has_other_voters(config.id) {
+            return Ok(true);
+        }
+        let (revision, log) = (opened.store.reader().revision(), &opened.recovered);
+        match config.recovery_revision {
+            RecoveryRevision::Given(new) if new > revision => Ok(true),
+            // The previous start crashed after its raise, which empties the log, and before it set the mark.
+            RecoveryRevision::Given(new) if new == revision && log.last == log.purged => Ok(false),
+            // Data on which no process has run has just received its revision from a restore or an adoption.
+            _ => Ok(log.incarnation > 0 && mark.read()?.is_none_or(|text| text == REFUSED)),
+        }
     }
 
     /// Logs that the cluster is being forced.
@@ -90,8 +118,15 @@ impl Survivor {
     }
 
     /// Returns the entry with which this member becomes the only one, and its position in a new term.
-    fn membership_entry(self, opened: &Opened, config: &NodeConfig) -> Result<(LogPosition, Payload), Fault> {
-        let position = LogPosition { term: opened.term(config)? + 1, index: self.last.index + 1 };
+    /// `raised` is the new revision, if this start raises it.
+    fn membership_entry(
+        self,
+        opened: &Opened,
+        config: &NodeConfig,
+        raised: Option<u64>,
+    ) -> Result<(LogPosition, Payload), Fault> {
+        let term = term_after_recovery(opened.term(config)?, raised);
+        let position = LogPosition { term, index: self.last.index + 1 };
         let alone = Membership::from(BTreeMap::from([(config.id, self.node)]));
         Ok((position, EntryPayload::Membership(alone)))
     }
@@ -102,7 +137,7 @@ impl Survivor {
     pub(super) fn check(&self, mark: &SmallFile, objection: Option<String>, id: u64) -> Result<(), Fault> {
         let has_peers = self.has_other_voters(id);
         let reason = match objection {
-            Some(objection) => mark.replace(b"").map(|()| objection)?,
+            Some(objection) => mark.replace(REFUSED).map(|()| objection)?,
             None if has_peers && mark.read()?.is_some() => {
                 "--force-new-cluster is still set from this member's previous start".to_owned()
             }
@@ -151,7 +186,7 @@ pub(super) fn force_new_cluster(
     if survivor.membership.nodes().count() == 1 && Some(last) == opened.recovered.last {
         return Ok(());
     }
-    let (position, payload) = survivor.membership_entry(opened, config)?;
+    let (position, payload) = survivor.membership_entry(opened, config, None)?;
     let payload = payload_bytes(&Entry::new(log_id(position), payload));
     opened.save_vote(&Vote::new_committed(position.term, config.id));
     let Opened { wal, recovered, .. } = opened;
@@ -177,7 +212,7 @@ pub(super) fn force_and_raise(
     revision: u64,
 ) -> Result<(), Fault> {
     raise::prepare(&mut opened, environment, config, survivor.last)?;
-    let (position, payload) = survivor.membership_entry(&opened, config)?;
+    let (position, payload) = survivor.membership_entry(&opened, config, Some(revision))?;
     opened.save_vote(&Vote::new(position.term, config.id));
     opened.wal.flush(true)?;
     apply_entry(&mut opened.store, log_id(position), payload, &mut ())?;

@@ -40,12 +40,13 @@ use self::agreement::Intent;
 pub use self::agreement::missing_revision;
 pub use self::force::forced_mark;
 use self::force::{Survivor, force_and_raise, force_new_cluster};
+pub(super) use self::history_copy::complete as complete_history_copy;
 pub(super) use self::opened::Opened;
 use self::progress::ProgressLog;
 pub use self::raise::request_raise;
 pub(super) use self::replay::Replay;
 use crate::codec::{decode_membership, payload_bytes};
-use crate::config::{NodeConfig, RecoveryRevision};
+use crate::config::NodeConfig;
 use crate::environment::Environment;
 use crate::error::replacement_steps;
 use crate::log::{open_wal, open_without_old_files};
@@ -119,10 +120,7 @@ fn finish(
     if let Some((objection, survivor)) = forced {
         survivor.check(&mark, objection, config.id)?;
         survivor.check_urls(config.id, &config.advertised_urls);
-        let is_asked_for = matches!(config.recovery_revision, RecoveryRevision::Given(new) if new > opened.store.reader().revision());
-        // The only voter has every write that its cluster has acknowledged, unless its data is a copy.
-        let may_lack_writes = survivor.has_other_voters(config.id) || request.is_open(&opened)?;
-        let revision = match may_lack_writes || is_asked_for {
+        let revision = match survivor.must_raise(&opened, &mark, config)? || request.is_open(&opened)? {
             true => raise::choose_revision(&opened, environment, config, survivor.last)?,
             false => None,
         };
@@ -146,6 +144,7 @@ fn finish(
     } else {
         mark.remove()?;
     }
+    opened.history_copies = history_copy::resume(&environment.disk, config, &opened.store);
     Ok(opened)
 }
 
@@ -241,7 +240,15 @@ fn open(environment: Environment, config: &NodeConfig, joined: bool) -> Result<O
     full_disk::shrink_log(&*disk, &options, &mut wal, &mut recovered, store.applied())?;
     // A member that has only voted is not new either, because it has already taken part in a cluster.
     let is_new = recovered.last.is_none() && recovered.vote.is_none() && store.applied().is_none();
-    Ok(Opened { wal, recovered, store, is_new, term_before_restore: None, end_before_raise: None })
+    Ok(Opened {
+        wal,
+        recovered,
+        store,
+        is_new,
+        term_before_restore: None,
+        end_before_raise: None,
+        history_copies: Vec::new(),
+    })
 }
 
 /// Writes the first entry of a new log: the initial membership, at term 0 and index 0 on every founding

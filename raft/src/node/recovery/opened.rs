@@ -5,10 +5,11 @@ use std::io;
 use kelson_storage::error::Fault;
 use kelson_storage::limits::UNWRITTEN_BYTES_MAX;
 use kelson_storage::revision::LogPosition;
-use kelson_storage::store::Store;
+use kelson_storage::store::{HistoryCopy, Store};
 use kelson_storage::wal::{Recovered, Wal, WalEntry};
 use openraft::EntryPayload;
 
+use super::history_copy::Unfinished;
 use crate::codec::{decode_membership, decode_vote, encode_vote, entry_of};
 use crate::config::NodeConfig;
 use crate::state_machine::apply_entry;
@@ -27,6 +28,8 @@ pub(crate) struct Opened {
     pub(crate) term_before_restore: Option<u64>,
     /// Where the log of a restored copy ended, if its revision was raised and it has no entry since.
     pub(crate) end_before_raise: Option<LogPosition>,
+    /// The copies from before a raise that the running member must complete.
+    pub(crate) history_copies: Vec<(Unfinished, HistoryCopy)>,
 }
 
 impl Opened {

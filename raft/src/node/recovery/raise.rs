@@ -5,7 +5,7 @@
 //!
 //! The raise happens before consensus starts, and is no log entry, which an older release could not apply:
 //!
-//! 1. The member applies its whole log, and keeps a copy of the database.
+//! 1. The member applies its whole log, and begins a copy of the database (`history_copy.rs`).
 //! 2. One commit raises the revision, and moves the database to a position beyond the end of the log.
 //! 3. The directory is opened again. The log follows the database, as after a snapshot, and so is empty.
 //!
@@ -19,11 +19,11 @@ use kelson_storage::command::codec;
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::{Disk, SmallFile};
 use kelson_storage::error::Fault;
-use kelson_storage::revision::{LogPosition, recovery_revision};
+use kelson_storage::revision::{LogPosition, checked_recovery_revision};
 use openraft::EntryPayload;
 
 use super::agreement::Intent;
-use super::{Opened, history_copy, unusable};
+use super::{Opened, copy, history_copy, unusable};
 use crate::amnesia::{restore, stopped};
 use crate::config::{NodeConfig, RecoveryRevision};
 use crate::environment::Environment;
@@ -158,30 +158,33 @@ pub(super) fn choose_revision(
         }
         true
     })?;
-    let by_clock = recovery_revision(environment.executor.unix_micros(), known);
-    match config.recovery_revision {
-        RecoveryRevision::Kept => Ok(None),
-        RecoveryRevision::ByClock => Ok(Some(by_clock)),
-        RecoveryRevision::Given(revision) if revision > known => Ok(Some(revision)),
-        RecoveryRevision::Given(_) => {
-            let what = format!(
-                "--new-revision must be above {known}, which this member's data may reach, and above all that clients \
-                 have seen, as {by_clock} is. The data is unchanged"
-            );
-            Err(unusable(&config.data_dir, what))
-        }
+    let by_clock = checked_recovery_revision(environment.executor.unix_micros(), known);
+    let refuse = |what: String| Err(unusable(&config.data_dir, format!("{what}. The data is unchanged")));
+    match (config.recovery_revision, by_clock) {
+        (RecoveryRevision::Kept, _) => Ok(None),
+        (RecoveryRevision::Given(revision), _) if revision > known => Ok(Some(revision)),
+        (RecoveryRevision::Given(_), by_clock) => refuse(format!(
+            "--new-revision must be above {known}, which this member's data may reach, and above all that clients have \
+             seen{}",
+            by_clock.map(|safe| format!(", as {safe} is")).unwrap_or_default()
+        )),
+        (RecoveryRevision::ByClock, Ok(revision)) => Ok(Some(revision)),
+        (RecoveryRevision::ByClock, Err(clock)) => refuse(format!("cannot raise the revision: {clock}")),
     }
 }
 
-/// Applies the log up to `last`, and keeps a copy of the resulting database. It blocks.
+/// Applies the log up to `last`, and begins a copy of the resulting database. It blocks.
 pub(super) fn prepare(
     opened: &mut Opened,
     environment: &Environment,
     config: &NodeConfig,
     last: LogPosition,
 ) -> Result<(), Fault> {
+    // The checkpoints of the replay must not compact the rows that a copy from an earlier raise still lacks.
+    let unfinished = history_copy::resume(&environment.disk, config, &opened.store);
     opened.apply_up_to(config, last)?;
-    history_copy::keep(&*environment.disk, config, opened.store.reader().revision());
+    drop(unfinished);
+    history_copy::begin(environment.disk.clone(), config, &opened.store);
     Ok(())
 }
 
@@ -208,6 +211,7 @@ pub(super) fn enter_term(
     let term = opened.term(config)?;
     let voted = opened.vote(config)?.map_or(0, |vote| vote.leader_id.term);
     if opened.end_before_raise.is_some() && voted < term {
+        let term = copy::term_for_clients(opened, environment, config)?;
         let term = restore::term_after(term, environment.executor.random());
         opened.save_vote(&Vote::new(term, restore::NO_CANDIDATE));
         opened.wal.flush(true)?;

@@ -27,7 +27,7 @@ use self::maintenance::start_maintenance;
 use self::requests::{start_forwarder, start_membership, start_peer_service};
 use self::storage::{open_amnesia_guard, open_quarantine, refuse_removed, start_log, start_state_machine};
 use super::conversion::Conversion;
-use super::recovery::{Opened, Replay, recover, unusable};
+use super::recovery::{Opened, Replay, complete_history_copy, recover, unusable};
 use super::relay::derive;
 use super::{Inner, Threads, superseded};
 use crate::amnesia::restore::NO_CANDIDATE;
@@ -66,7 +66,8 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
     let opened = recover(&environment, &config, &mut listeners).await;
     let opened = opened.map_err(|blocked| fault_of(blocked, &config))?;
     let is_restored = opened.vote(&config)?.is_some_and(|vote| vote.leader_id.voted_for == NO_CANDIDATE);
-    let Opened { wal, recovered, mut store, term_before_restore, end_before_raise, .. } = opened;
+    let Opened { wal, recovered, mut store, term_before_restore, end_before_raise, history_copies, .. } =
+        opened;
     if config.archives {
         store.enable_feed();
     }
@@ -111,6 +112,10 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
     let superseded =
         superseded::start(&base.environment, &base.config, &consensus.context, &base.tasks).await;
     let superseded = superseded.map_err(|blocked| fault_of(blocked, &base.config))?;
+    for (file, copy) in history_copies {
+        let hold = state.holds.register("the copy of the history from before a raise");
+        base.tasks.spawn(complete_history_copy(file, copy, hold, base.environment.executor.clone()));
+    }
 
     Ok(Inner {
         key,

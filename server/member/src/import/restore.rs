@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use kelson_raft::import::{LogStart, encode_membership};
+use kelson_raft::import::{LogStart, encode_membership, term_of_snapshot};
 use kelson_storage::encoding::Encoding;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{self, Database, Import, Imported, Rewrite};
@@ -104,7 +104,9 @@ impl Restore {
             imported
         })?;
         let identity = Identity { member_id: cluster.member_id, cluster_id: cluster.cluster_id };
-        self.staging.complete(identity, Some(LogStart { after: position, term: position.term }))?;
+        // The terms continue from the snapshot's, because the cluster may get its former id again.
+        let term = term_of_snapshot(source.header().position().term);
+        self.staging.complete(identity, Some(LogStart { after: position, term }))?;
         let kept = self.install()?;
         self.created.clear();
         Ok((imported, kept))

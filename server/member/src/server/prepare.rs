@@ -12,7 +12,7 @@ use kelson_raft::membership::join::{add, offer_to_found, replace};
 use kelson_raft::network::transport::Transport;
 use kelson_raft::offline::{declare_restored, forced_mark, missing_revision, request_raise};
 use kelson_storage::error::Fault;
-use kelson_storage::revision::recovery_revision;
+use kelson_storage::revision::checked_recovery_revision;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -263,7 +263,7 @@ impl<'p> Preparation<'p> {
                 config.membership.force_new_cluster || peers.is_none_or(|peers| peers.all.is_empty());
             if config.recovery_revision == RecoveryRevision::ByClock && !is_alone {
                 let now = u64::try_from(wall_time().as_micros()).unwrap_or(0);
-                return Err(failure(missing_revision(recovery_revision(now, 0))));
+                return Err(failure(missing_revision(checked_recovery_revision(now, 0))));
             }
             // First, so that no crash leaves a restored directory without the request.
             request_raise(Arc::new(config.disk()), &config.data_dir).map_err(failure)?;

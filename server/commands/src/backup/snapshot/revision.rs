@@ -7,7 +7,7 @@
 //! restore of a single member.
 
 use kelson_storage::etcd::{Database, Rewrite};
-use kelson_storage::revision::{LONG_REVISION, clock_revision, recovery_revision};
+use kelson_storage::revision::{LONG_REVISION, checked_recovery_revision, clock_revision};
 
 use crate::common::arguments::Arguments;
 use crate::common::output::CommandError;
@@ -83,10 +83,13 @@ impl RevisionFlags {
         if revision > archived {
             return Ok(());
         }
-        let safe = recovery_revision(unix_microseconds(), old_revision);
+        let advice = match checked_recovery_revision(unix_microseconds(), old_revision) {
+            Ok(safe) => format!("pass --new-revision={safe}"),
+            Err(clock) => clock.to_string(),
+        };
         Err(CommandError::Failed(format!(
             "the new revision must be above {archived}, the highest in the archive, or clients may keep stale caches; \
-             pass --new-revision={safe}"
+             {advice}"
         )))
     }
 
@@ -114,7 +117,9 @@ impl RevisionFlags {
             Target::ByClock => {
                 let (snapshot_revision, _) = source.newest()?;
                 let (now, known) = (unix_microseconds(), snapshot_revision.max(old_revision));
-                let revision = recovery_revision(now, known);
+                let revision = checked_recovery_revision(now, known).map_err(|clock| {
+                    CommandError::Failed(format!("cannot choose the new revision: {clock}"))
+                })?;
                 // Several members would read the clock at different times, and so start at different
                 // revisions.
                 if cluster.members.len() > 1 {

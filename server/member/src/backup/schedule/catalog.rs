@@ -57,14 +57,21 @@ pub(super) struct Catalog {
 
 impl Catalog {
     /// Reads the list in the directory `member`, whose store was at `revision` at startup, and which is in
-    /// `term`.
-    pub(crate) fn open(directory: Arc<Directory>, member: PathBuf, revision: u64, term: u64) -> Self {
+    /// `term`. `is_forced` says that this start has `--force-new-cluster`, which skips terms as a restore
+    /// does, but loses no write of this directory's backups.
+    pub(crate) fn open(
+        directory: Arc<Directory>,
+        member: PathBuf,
+        revision: u64,
+        term: u64,
+        is_forced: bool,
+    ) -> Self {
         let (path, mut bytes) = (member.join(BACKUP_CATALOG), Vec::new());
         let read =
             std::fs::File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
         let mut entries = match read {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => match read.and_then(|_| decode(&bytes, term)) {
+            read => match read.and_then(|_| decode(&bytes, if is_forced { 0 } else { term })) {
                 Ok(entries) => entries,
                 Err(error) => {
                     warn!(path = %path.display(), %error, "cannot read the list of backups; keeping the existing ones");
@@ -156,7 +163,7 @@ mod tests {
 
     fn open(path: &Path, revision: u64) -> Catalog {
         let directory = Arc::new(Directory { path: path.to_owned(), member_id: 1, data: Vec::new() });
-        Catalog::open(directory, path.to_owned(), revision, 1)
+        Catalog::open(directory, path.to_owned(), revision, 1, false)
     }
 
     /// Takes a backup with a retention of 2, and returns the times of the remaining files.

@@ -74,6 +74,8 @@ pub(crate) struct Schedule {
     member: PathBuf,
     /// The revision before any write of this member's clients.
     startup_revision: u64,
+    /// Whether this start has `--force-new-cluster`.
+    is_forced: bool,
     /// `None` until it is first needed.
     catalog: Option<Arc<Mutex<Catalog>>>,
     /// The stale backup that this process has saved last, and the position of its data.
@@ -102,6 +104,7 @@ impl Schedule {
         });
         Some(Self {
             startup_revision: node.reader().revision(),
+            is_forced: config.membership.force_new_cluster,
             node,
             settings,
             recipients,
@@ -171,8 +174,8 @@ impl Schedule {
             return Ok(catalog.clone());
         }
         let (directory, member) = (self.directory.clone(), self.member.clone());
-        let (revision, term) = (self.startup_revision, self.node.status().term);
-        let catalog = blocking(move || Ok(Catalog::open(directory, member, revision, term)));
+        let (revision, term, is_forced) = (self.startup_revision, self.node.status().term, self.is_forced);
+        let catalog = blocking(move || Ok(Catalog::open(directory, member, revision, term, is_forced)));
         let catalog = Arc::new(Mutex::new(catalog.await?));
         Ok(self.catalog.insert(catalog).clone())
     }

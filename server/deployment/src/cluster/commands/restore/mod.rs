@@ -7,7 +7,7 @@ mod snapshot;
 use std::io::Write;
 
 use anyhow::{anyhow, bail};
-use kelson_storage::revision::recovery_revision;
+use kelson_storage::revision::{WrongClock, checked_recovery_revision};
 
 use self::access::Comparison;
 use self::snapshot::{Snapshot, Source};
@@ -226,7 +226,7 @@ fn starting_revision(
     snapshot: &Snapshot,
     requested_revision: Option<u64>,
 ) -> anyhow::Result<u64> {
-    let revision = requested_revision.unwrap_or_else(|| default_revision(cluster, snapshot.revision));
+    let revision = requested_revision.map_or_else(|| default_revision(cluster, snapshot.revision), Ok)?;
     // Clients would miss changes if the cluster used a revision a second time.
     if revision <= snapshot.revision {
         bail!("--new-revision must be above {}, the revision of the snapshot", snapshot.revision);
@@ -254,7 +254,7 @@ fn reported_revision(cluster: &Cluster) -> Option<u64> {
 /// The revision is derived from the current time, and grows faster than a cluster's revision. It therefore
 /// also exceeds the revisions that no member can report: those of lost members, and those of earlier
 /// restores.
-fn default_revision(cluster: &Cluster, snapshot_revision: u64) -> u64 {
+fn default_revision(cluster: &Cluster, snapshot_revision: u64) -> Result<u64, WrongClock> {
     let highest_known_revision = reported_revision(cluster).unwrap_or(0).max(snapshot_revision);
-    recovery_revision(unix_microseconds(), highest_known_revision)
+    checked_recovery_revision(unix_microseconds(), highest_known_revision)
 }
