@@ -17,9 +17,10 @@ global:
     allowInsecureImages: true
 
 command: [kelson]
-# A pod with an empty volume replaces its former member, as it did with the start script. This is a flag because a list
-# of extraEnvVars here would replace yours. See "Self-healing" in docs/membership.md for its risks.
-args: [--self-heal]
+# A pod with an empty volume replaces its former member, as it did with the start script. See "Self-healing" in
+# docs/membership.md for the risks. The second flag keeps a majority of such pods from bootstrapping an empty cluster while
+# the others are down. These are flags because a list of extraEnvVars here would replace yours.
+args: [--self-heal, --strict-bootstrap]
 
 updateStrategy:
   type: RollingUpdate

@@ -161,6 +161,11 @@ def test_the_image_is_that_of_the_other_deployment_files():
     assert f"image: {image()}\n" in (ROOT / "deploy/docker/compose.yaml").read_text()
 
 
+@pytest.mark.ci
+def test_emptied_pods_wait_for_the_others():
+    assert "--strict-bootstrap" in setting(r"^args: \[(.*)\]").split(", ")
+
+
 @pytest.mark.long
 def test_the_first_pod_waits_alive_and_unready_while_etcd_serves(etcd, namespace):
     start_the_rollout(etcd)
