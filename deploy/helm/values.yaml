@@ -22,6 +22,10 @@ image:
 # The DNS domain of the Kubernetes cluster. It is part of the peer URLs, so it cannot change once the cluster has formed.
 clusterDomain: cluster.local
 
+# To start a new, empty cluster although the archive has the data of an earlier one: a text that this release has not used before.
+# It has no effect on volumes that have data.
+clusterToken: ""
+
 tls:
   # Where the certificates come from: chart, certManager or existing. `chart` keeps its certificates by reading them from the
   # cluster, which `helm template` and Argo CD cannot do; use one of the others there.

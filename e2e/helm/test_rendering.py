@@ -68,6 +68,11 @@ def test_the_manuals_identities_and_a_secret_reach_the_members_and_a_restore():
             assert word in objects["Job/restore-3100000000000"]
 
 
+def test_only_a_given_cluster_token_reaches_the_members():
+    assert "--initial-cluster-token" not in render({})["StatefulSet/kelson"]
+    assert '"--initial-cluster-token=1800000000"' in render({"clusterToken": 1800000000})["StatefulSet/kelson"]
+
+
 def test_a_volume_that_is_too_small_for_the_quota_is_a_warning():
     cases: list[tuple[dict[str, object], str]] = [
         ({}, ""),

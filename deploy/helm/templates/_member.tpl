@@ -38,6 +38,9 @@ spec:
         - --listen-metrics-urls=http://0.0.0.0:2381
         # The initial members, which every later pod queries.
         - --initial-cluster={{ include "kelson.urls" (dict "root" . "from" 0 "to" (min .Values.replicaCount 3) "port" 2380 "named" true) }}
+        {{- with .Values.clusterToken }}
+        - {{ print "--initial-cluster-token=" (include "kelson.text" .) | quote }}
+        {{- end }}
         {{- if include "kelson.revision" . }}
         # A restored cluster is never bootstrapped, so pods without its data serve nothing.
         - --initial-cluster-state=existing

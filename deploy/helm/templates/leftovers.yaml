@@ -9,7 +9,7 @@ quorum without a pod, or would stop a new cluster, which has their initial membe
 {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
 {{- $hasFounder = or $hasFounder (lt . 3) }}
 {{- if or (not $hasFounder) (ge . (int $.Values.replicaCount)) }}
-{{- fail (printf "the volume %s is left from an earlier release. To keep that cluster, install with a replicaCount that covers all its volumes, and scale down afterwards. For a new cluster, delete all of them" $claim) }}
+{{- fail (printf "the volume %s is left from an earlier release. To keep that cluster, install with a replicaCount that covers all its volumes, and scale down afterwards. For a new cluster, delete all of them and, if the release had backups, set a new clusterToken" $claim) }}
 {{- end }}
 {{- end }}
 {{- end }}

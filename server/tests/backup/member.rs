@@ -21,6 +21,9 @@ pub async fn start_all(members: &mut [Member], program: &Path, flags: &[&str]) {
     }
 }
 
+/// What a member logs if its data directory is empty, and it has found a backup of its cluster.
+pub const LOST_DATA: &str = "refusing to bootstrap an empty cluster";
+
 /// Moves the leader of the running `members` to the first place.
 pub async fn leader_first(members: &mut [Member]) {
     let leader = eventually("a leader", async || {

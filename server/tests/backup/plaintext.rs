@@ -85,6 +85,42 @@ async fn an_emptied_directory_is_no_new_destination() {
 }
 
 #[tokio::test]
+async fn a_restored_member_serves_and_writes_plaintext_only_beside_earlier_plaintext() {
+    for is_archive in [false, true] {
+        let scratch = tempfile::tempdir().unwrap();
+        let (mut members, backups) = (encrypted_member(scratch.path()), scratch.path().join("backups"));
+        let url = format!("--archive-url=file://{}", backups.display());
+        let (flags, saved) = match is_archive {
+            true => (vec![KEY, &url], "archived a base"),
+            false => ([&[KEY][..], &SCHEDULE].concat(), "saved a scheduled backup"),
+        };
+        start_all(&mut members, &kelson(), &[&flags[..], &["--allow-plaintext-backups"]].concat()).await;
+        members[0].logs(saved).await;
+        save(&members[0], "s.db").await;
+        members[0].stop().await;
+        shell(scratch.path(), "mv backups earlier");
+
+        members[0].restore(&kelson(), &format!("s.db --replace {KEY}")).unwrap();
+        // A restart neither stops the member nor begins the backups.
+        for _ in 0..2 {
+            start_all(&mut members, &kelson(), &flags).await;
+            members[0].client().put("k", "v").await;
+            members[0].logs("Set --archive-recipient").await;
+            let doctor = ["doctor", "--endpoints", &members[0].client_url];
+            let findings = command_in(&kelson(), scratch.path()).args(doctor).output().unwrap();
+            assert!(String::from_utf8(findings.stdout).unwrap().contains("a new destination gets none"));
+            members[0].kill();
+            assert_eq!(count_files(&backups, ""), 0);
+        }
+
+        shell(scratch.path(), "rm -rf backups; mv earlier backups");
+        members[0].restore(&kelson(), &format!("s.db --replace {KEY}")).unwrap();
+        start_all(&mut members, &kelson(), &flags).await;
+        members[0].logs(saved).await;
+    }
+}
+
+#[tokio::test]
 async fn a_restore_needs_a_key_to_replace_encrypted_data_and_unpacks_no_plaintext() {
     const SECRET: &str = "correct-horse-battery";
     let scratch = tempfile::tempdir().unwrap();

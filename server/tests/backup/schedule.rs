@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use kelson_launcher::{Member, eventually};
 
 use crate::backup::data::{Client, state};
-use crate::backup::member::{cluster, leader_first, start_all};
+use crate::backup::member::{LOST_DATA, cluster, leader_first, start_all};
 use crate::backup::tools::{kelson, run, shell, tree};
 
 const LAST_SUCCESS: &str = "kelson_backup_last_success_timestamp_seconds";
@@ -82,12 +82,41 @@ async fn the_backups_of_another_history_are_kept() {
             "revert" => shell(scratch.path(), "mv copy m0"),
             "restore" => drop(member.restore_unchanged(&kelson(), &newest.to_string()).unwrap()),
             "rollback" => drop(member.restore(&kelson(), &format!("{newest} --to-revision 3")).unwrap()),
-            _ => {}
+            // With its backups, the member would refuse to bootstrap.
+            _ => {
+                start_all(std::slice::from_mut(&mut member), &kelson(), &[]).await;
+                member.stop().await;
+            }
         }
         assert_eq!(run_with_backups(&mut member, change, 10 * (round + 1)).await, kept.len(), "{change}");
         assert!(member.log().contains("keeping backups of another history"));
         assert_kept(&member, &kept);
     }
+}
+
+#[tokio::test]
+async fn an_emptied_member_with_backups_bootstraps_only_with_a_new_token() {
+    let scratch = tempfile::tempdir().unwrap();
+    let [mut member] = cluster(scratch.path(), "m");
+    // The second time, the backups are those of a restored member, whose ids are not those of its flags.
+    for _ in 0..2 {
+        member.start(&kelson(), &EVERY_SECOND);
+        saves(&member, 1).await;
+        member.stop().await;
+        member.wipe();
+        member.start(&kelson(), &EVERY_SECOND);
+        member.logs(LOST_DATA).await;
+        member.stop().await;
+        shell(scratch.path(), r#"mv "$(ls backups/*.db | tail -n 1)" s.db; rm -r backups"#);
+        member.restore(&kelson(), "s.db --replace --initial-cluster-token=restored").unwrap();
+    }
+    member.start(&kelson(), &EVERY_SECOND);
+    saves(&member, 1).await;
+    member.stop().await;
+    member.wipe();
+    member.flags.push("--initial-cluster-token=another".to_owned());
+    member.start(&kelson(), &EVERY_SECOND);
+    member.ready().await;
 }
 
 #[tokio::test]

@@ -40,7 +40,13 @@ async fn probe_one(dialer: &Dialer, url: &Url) -> Pod {
     match tokio::time::timeout(PROBE_TIMEOUT, response).await {
         Ok(Ok(_)) => Pod::Ready,
         Ok(Err(error)) => match error.downcast_ref::<NoReport>() {
-            Some(NoReport::Waits(wait)) if wait.reason == Reason::NoPeer.texts()[0] => Pod::Empty,
+            Some(NoReport::Waits(wait))
+                if [Reason::NoPeer, Reason::LostData]
+                    .iter()
+                    .any(|reason| wait.reason == reason.texts()[0]) =>
+            {
+                Pod::Empty
+            }
             _ => Pod::Down,
         },
         Err(_) => Pod::Down,

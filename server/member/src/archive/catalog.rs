@@ -17,7 +17,7 @@ use futures::TryStreamExt;
 use kelson_storage::archive::{Boundary, Span};
 
 use super::bucket::Bucket;
-use super::name::{self, Base, Content, File};
+use super::name::{self, Base, Content, File, IdFile};
 
 /// Maximum number of files in a listing. Each takes about 130 bytes of memory.
 const FILES_MAX: usize = 4_000_000;
@@ -34,6 +34,8 @@ const SILENCE_MS: u64 = 5 * 60_000;
 pub struct Catalog {
     /// The timelines, ordered by the end time of their last segment.
     pub timelines: Vec<Listing>,
+    /// The files that name the timelines' clusters.
+    pub id_files: Vec<IdFile>,
     /// The number of files whose names this release does not recognize, and the first few of those names.
     pub unknown: (u64, Vec<String>),
 }
@@ -92,21 +94,23 @@ impl Catalog {
     pub async fn list(bucket: &dyn Bucket, timeline: Option<u64>) -> io::Result<Self> {
         let directory = timeline.map(name::directory).unwrap_or_default();
         let (mut listing, mut files, mut unknown) = (bucket.list(&directory), Vec::new(), (0, Vec::new()));
+        let mut id_files = Vec::new();
         while let Some((name, bytes)) = listing.try_next().await? {
             match File::parse(&name, bytes) {
                 Some(file) => files.push(file),
                 None if name == name::PROBE => {}
+                None if let Some(file) = IdFile::parse(&name) => id_files.push(file),
                 None => {
                     unknown.0 += 1;
                     unknown.1.extend((unknown.1.len() < UNKNOWN_NAMES_MAX).then_some(name));
                 }
             }
-            if files.len() + unknown.0 as usize > FILES_MAX {
+            if files.len() + id_files.len() + unknown.0 as usize > FILES_MAX {
                 return Err(io::Error::other(format!("it has more than {FILES_MAX} files")));
             }
         }
         let catalog = if timeline.is_some() { Self::of(files) } else { Self::with_tails(files) };
-        Ok(Self { unknown, ..catalog })
+        Ok(Self { id_files, unknown, ..catalog })
     }
 
     /// Returns the catalog in which every tail is a spare.
@@ -126,8 +130,7 @@ impl Catalog {
         let mut timelines: Vec<_> =
             by_timeline.into_iter().map(|(id, files)| Listing::of(id, files, uses_tails)).collect();
         timelines.sort_by_key(|listing| listing.links.last().map(|link| link.span.to.time_ms));
-        let unknown = Default::default();
-        Self { timelines, unknown }
+        Self { timelines, ..Self::default() }
     }
 
     /// Returns the catalog as if the files that match `is_lost` did not exist, for a reader.

@@ -7,7 +7,7 @@ use std::{fs, io};
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::mpsc;
 
-use super::name::File;
+use super::name::{self, File, ID_FILE_PREFIX};
 use crate::base::key_text::printable;
 
 /// Entries that were read and not yet taken from the stream.
@@ -29,6 +29,15 @@ pub(super) fn list(root: PathBuf, directory: String) -> BoxStream<'static, Entry
         stream::poll_fn(move |cx| listed.poll_recv(cx))
     };
     stream::once(start).flatten().boxed()
+}
+
+/// Returns the timelines that have a directory in `root`. It blocks.
+pub(super) fn timelines(root: &Path) -> io::Result<Vec<u64>> {
+    let entries = match fs::read_dir(root) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    Ok(entries.iter().filter_map(|entry| name::timeline_of(entry.file_name().to_str()?)).collect())
 }
 
 fn walk(root: &Path, directory: &str, entries: &mpsc::Sender<Entry>) -> io::Result<()> {
@@ -61,5 +70,7 @@ fn walk(root: &Path, directory: &str, entries: &mpsc::Sender<Entry>) -> io::Resu
 
 /// Whether `name` is that of an unfinished file: `object_store` writes `NAME#NUMBER` and then renames it.
 pub(super) fn is_staged(name: &str) -> bool {
-    name.rsplit_once('#').is_some_and(|(name, number)| name.contains(".zst") && number.parse::<u64>().is_ok())
+    name.rsplit_once('#').is_some_and(|(name, number)| {
+        (name.contains(".zst") || name.starts_with(ID_FILE_PREFIX)) && number.parse::<u64>().is_ok()
+    })
 }

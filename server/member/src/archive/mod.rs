@@ -11,6 +11,7 @@
 //! | `bucket`, `object_bucket` | the operations on an archive's files; those on a bucket or a directory |
 //! | `deletion`, `error_text` | deleting around the files that a bucket keeps; errors without credentials |
 //! | `check`, `variables` | checks before an archive is used; the variables that configure its client |
+//! | `loss` | what an archive proves to a starting member whose data directory is empty or an old copy |
 //! | `s3`, `azure`, `google`, `client` | each provider's client; what they share |
 //!
 //! `docs/internals/archive-format.md` specifies the files and the protocol.
@@ -24,6 +25,7 @@ pub mod deletion;
 mod directory;
 mod error_text;
 pub mod google;
+pub(crate) mod loss;
 pub(crate) mod member;
 pub mod name;
 pub mod object_bucket;

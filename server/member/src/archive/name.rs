@@ -12,6 +12,8 @@
 //! ```
 //!
 //! A hash covers the whole history, so equal names mean equal content, and overwriting a file is harmless.
+//!
+//! A timeline also has at least one [`IdFile`], which names its cluster.
 
 use kelson_storage::archive::{Boundary, Span};
 
@@ -22,6 +24,9 @@ const ENCRYPTED_SUFFIX: &str = ".age";
 
 /// The file that `kelson archive check` writes. It stays in a bucket that refuses its deletion.
 pub(super) const PROBE: &str = "kelson-check";
+
+/// What the name of an [`IdFile`] begins with, inside its timeline's directory.
+pub(super) const ID_FILE_PREFIX: &str = "cluster-";
 
 /// Maximum number of files in one delete request. Source: S3's `DeleteObjects`.
 const DELETION_FILES_MAX: usize = 1000;
@@ -55,6 +60,39 @@ pub struct File {
     pub bytes: u64,
 }
 
+/// The file `TIMELINE/cluster-ID`, which says that a timeline has the data of a cluster. The id is in the
+/// name because members cannot decrypt the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdFile {
+    pub timeline: u64,
+    pub cluster_id: u64,
+}
+
+impl IdFile {
+    /// Returns the file with this name; `None` if this release does not write such a name.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let (timeline, rest) = name.split_once('/')?;
+        let cluster_id = u64::from_str_radix(rest.strip_prefix(ID_FILE_PREFIX)?, 16).ok()?;
+        Some(Self { timeline: timeline_of(timeline)?, cluster_id }).filter(|file| file.name() == name)
+    }
+
+    /// Returns the file's name, relative to the archive's URL.
+    pub fn name(&self) -> String {
+        format!("{}/{ID_FILE_PREFIX}{:016x}", directory(self.timeline), self.cluster_id)
+    }
+}
+
+/// Returns the timeline whose directory is called `name`, if that is the name of such a directory.
+pub(super) fn timeline_of(name: &str) -> Option<u64> {
+    u64::from_str_radix(name, 16).ok().filter(|timeline| directory(*timeline) == name)
+}
+
+/// Returns a name that sorts just before the segments and tails of `timeline` that begin at the log index
+/// `index` or later.
+pub(super) fn before_segments(timeline: u64, index: u64) -> String {
+    format!("{}/log/{index:020}", directory(timeline))
+}
+
 /// Returns the directory of a timeline.
 pub fn directory(timeline: u64) -> String {
     format!("{timeline:016x}")
@@ -65,6 +103,14 @@ impl Content {
         match self {
             Self::Base(base) => base.timeline,
             Self::Segment(span) | Self::Tail(span) => span.timeline,
+        }
+    }
+
+    /// Returns the highest revision that the file holds.
+    pub fn revision(&self) -> u64 {
+        match self {
+            Self::Base(base) => base.at.revision,
+            Self::Segment(span) | Self::Tail(span) => span.to.revision,
         }
     }
 

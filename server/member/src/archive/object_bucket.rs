@@ -1,5 +1,6 @@
 //! [`ObjectBucket`]: an archive in a bucket or in a directory, through `object_store`.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::ffi::OsString;
 use std::ops::Range;
@@ -14,7 +15,7 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use kelson_storage::disk::owner;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use super::bucket::Bucket;
 use super::client::settings::Variables;
@@ -22,7 +23,7 @@ use super::client::{Connector, Traffic, User};
 use super::deletion::{Refused, is_lock};
 use super::directory::{self, is_staged};
 use super::error_text::redacted;
-use super::{azure, google, s3};
+use super::{azure, google, name, s3};
 use crate::backup::space::check_reserve;
 use crate::base::blocking::spawn_blocking;
 use crate::config::archive::{Location, Provider};
@@ -78,6 +79,48 @@ impl ObjectBucket {
     /// Returns a remark on the credentials in the environment that have no effect, if there are any.
     pub fn ignored_credentials(&self) -> Option<&str> {
         self.ignored_credentials.as_deref()
+    }
+
+    /// Returns the ids of the archive's timelines, without listing their files.
+    pub(super) async fn timelines(&self) -> io::Result<Vec<u64>> {
+        if let Some(root) = self.directory.clone() {
+            return spawn_blocking(move || directory::timelines(&root)).await?;
+        }
+        let listing = self.store.list_with_delimiter(Some(&self.root)).await;
+        let listing = listing.map_err(|error| self.failure(&error))?;
+        // A store that ignores the delimiter lists the files instead of their directories.
+        let paths = listing.common_prefixes.iter().chain(listing.objects.iter().map(|file| &file.location));
+        let timelines: BTreeSet<_> =
+            paths.filter_map(|path| name::timeline_of(self.name_of(path).split('/').next()?)).collect();
+        Ok(timelines.into_iter().collect())
+    }
+
+    /// Like [`Bucket::list`], but the store may leave out the names that sort before `offset`.
+    pub(super) fn list_after<'a>(
+        &'a self,
+        directory: &'a str,
+        offset: &str,
+    ) -> BoxStream<'a, io::Result<(String, u64)>> {
+        match self.directory {
+            Some(_) => self.list(directory),
+            None => {
+                self.entries(self.store.list_with_offset(Some(&self.path(directory)), &self.path(offset)))
+            }
+        }
+    }
+
+    /// Returns the name and size of each file in a `listing` of the library.
+    fn entries(
+        &self,
+        listing: BoxStream<'static, object_store::Result<ObjectMeta>>,
+    ) -> BoxStream<'_, io::Result<(String, u64)>> {
+        let entries = listing.map_ok(|file| (self.name_of(&file.location).to_owned(), file.size));
+        entries.map_err(|error| self.failure(&error)).boxed()
+    }
+
+    /// Returns `path` relative to the archive's URL.
+    fn name_of<'p>(&self, path: &'p Path) -> &'p str {
+        path.as_ref().strip_prefix(self.root.as_ref()).unwrap_or_default().trim_start_matches('/')
     }
 
     /// Converts an error of the library, and removes the credentials from its text.
@@ -149,12 +192,7 @@ impl Bucket for ObjectBucket {
         if let Some(root) = &self.directory {
             return directory::list(root.clone(), directory.to_owned());
         }
-        let listing = self.store.list(Some(&self.path(directory)));
-        let relative = |file: object_store::ObjectMeta| {
-            let name = file.location.as_ref().strip_prefix(self.root.as_ref());
-            (name.unwrap_or_default().trim_start_matches('/').to_owned(), file.size)
-        };
-        listing.map_ok(relative).map_err(|error| self.failure(&error)).boxed()
+        self.entries(self.store.list(Some(&self.path(directory))))
     }
 
     fn exists<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<bool>> {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::bucket::Bucket;
 use super::catalog::Catalog;
 use super::deletion::{self, Refused};
-use super::name::{Base, Content, File};
+use super::name::{Base, Content, File, IdFile};
 use super::route::{Route, Target};
 
 const HOUR: u64 = 3600;
@@ -51,6 +51,15 @@ fn steady(count: u64) -> impl Iterator<Item = (u64, u64)> {
 /// Returns the number of segments on the route to `second`.
 fn route(catalog: &Catalog, second: u64) -> Result<usize, String> {
     Route::find(catalog, "", Target::Time(1000 * second)).map(|route| route.segments.len())
+}
+
+#[test]
+fn the_name_of_an_id_file_is_fixed() {
+    let name = "00000000000000ab/cluster-0df818194e3a8c32";
+    assert_eq!(IdFile::parse(name), Some(IdFile { timeline: 0xab, cluster_id: 0x0df8_1819_4e3a_8c32 }));
+    for other in [name.replace("-0", "-"), name.to_uppercase(), format!("{name}#1"), name[1..].to_owned()] {
+        assert_eq!(IdFile::parse(&other), None, "{other}");
+    }
 }
 
 /// The example in the documentation of `reader`.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use kelson_raft::config::BootstrapMember;
 
 use super::urls::{self, Unresolved, Url};
-use super::{ClusterSettings, ids};
+use super::{ClusterSettings, Config, ids};
 
 /// A cluster to be bootstrapped, as one of its members sees it. All members compute the same ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +43,13 @@ impl Bootstrap {
     /// Reads the flags of the member called `name`. Errors are etcd's texts.
     pub fn new(name: &str, cluster: &ClusterSettings) -> Result<Self, String> {
         Self::attempt(name, cluster).map_err(|error| error.to_string())
+    }
+
+    /// Returns the cluster that the flags in `config` would bootstrap; `None` if they are invalid, or need a
+    /// discovery. It resolves no names, so it does not check this member's own URLs.
+    pub(crate) fn from_flags(config: &Config) -> Option<Self> {
+        let cluster = ClusterSettings { joins_existing: true, ..config.cluster.clone() };
+        Self::new(&config.name, &cluster).ok().filter(|_| config.discovery.is_none())
     }
 
     /// As [`Self::new`], with an error that says whether another attempt may succeed. Blocks on name

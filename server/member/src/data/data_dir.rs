@@ -49,7 +49,7 @@ const OUTDATED: &str = "member.outdated";
 pub const WAL_ID: &str = "wal-id";
 /// The file in `member` that lists the scheduled backups of this directory's data.
 pub(crate) const BACKUP_CATALOG: &str = "backups.json";
-/// The file with a line for each directory that gets an encrypted member's plaintext backups.
+/// The file that lists the directories for an encrypted member's plaintext backups.
 pub(crate) const PLAINTEXT_BACKUPS: &str = "plaintext-backups";
 /// The mode nobody needs to worry about.
 const PRIVATE_MODE: u32 = 0o700;

@@ -52,6 +52,13 @@ impl Host {
         }
     }
 
+    /// Reports that the member's node has stopped, so that nothing keeps its database open.
+    pub(super) fn node_stopped(&self) {
+        if let Self::Embedded { node, .. } = self {
+            *node.lock() = None;
+        }
+    }
+
     /// Reports that the member serves clients.
     pub(super) fn ready(&self) {
         match self {

@@ -6,7 +6,8 @@
 //! member's name and client URLs (`publish.rs`). Probes are served from the start, and say what the member
 //! waits for (`waiting.rs`). Other client connections are held until publication has been applied; then
 //! [`systemd`] is notified and `auto_compaction.rs` starts. A member that restarts without a quorum accepts
-//! clients earlier (`without_quorum.rs`), but is not reported as ready.
+//! clients earlier (`without_quorum.rs`), but is not reported as ready. The only voter of a cluster starts
+//! a second time if its archive shows that its data is an old copy (`reverted.rs`).
 //!
 //! A graceful shutdown, triggered by [`signals`] or by the member's removal, transfers leadership, drains
 //! client calls, archives the last changes, and then stops the node and its log. A fault ends the process
@@ -25,6 +26,7 @@ mod plaintext_backups;
 mod plan;
 mod prepare;
 mod publish;
+mod reverted;
 pub mod signals;
 mod startup;
 pub mod systemd;
@@ -37,6 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kelson_raft::config::RecoveryRevision;
 use kelson_raft::network::transport::Transport;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::wakeups::batched;
@@ -48,6 +51,7 @@ use tracing::{error, info, warn};
 
 use self::decision::Mark;
 pub use self::host::Host;
+use self::plaintext_backups::Withheld;
 use self::signals::Signals;
 use self::startup::{Bound, ClientPorts, start_node};
 use crate::api::router::Router;
@@ -60,6 +64,7 @@ use crate::backup::space::own_directories;
 use crate::base::encryption::KeySource;
 use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
 use crate::base::workers::{Pool, Workers};
+use crate::config::bootstrap::Bootstrap;
 use crate::config::{Config, urls};
 use crate::data::data_dir::DataDir;
 use crate::data::marks::{self, Marks};
@@ -114,26 +119,31 @@ pub async fn run(config: Config) -> ExitCode {
 pub type Exit = Result<(), String>;
 
 /// Runs a member until `host` stops it, it is removed from its cluster, or it fails.
-pub async fn run_in(mut host: Host, config: Config) -> Exit {
+pub async fn run_in(mut host: Host, mut config: Config) -> Exit {
     log_configuration(&config);
-    if let Err(cause) = plaintext_backups::refuse_new_destination(&config, false).await {
-        return failed(&ServerError::Start(cause));
-    }
+    let withheld = match plaintext_backups::refuse_new_destination(&config, false).await {
+        Ok(withheld) => withheld,
+        Err(cause) => return failed(&ServerError::Start(cause)),
+    };
+    let has_run = reverted::has_run(&config);
     let (mut found, mut may_discard) = (None, true);
     loop {
-        let ending = match Server::start(&config, &mut host, found.take(), may_discard).await {
-            Ok(Startup::Serving(server)) => {
-                plaintext_backups::note_destination(&config).await;
-                server.serve(&config, &mut host).await
-            }
-            Ok(Startup::Ended(ending)) => ending,
-            Err(cause) => return failed(&cause),
-        };
+        let ending =
+            match Server::start(&config, &mut host, found.take(), may_discard, withheld, has_run).await {
+                Ok(Startup::Serving(server)) => server.serve(&config, &mut host).await,
+                Ok(Startup::Ended(ending)) => ending,
+                Err(cause) => return failed(&cause),
+            };
         match ending {
             Ending::Exit(exit) => return exit,
             Ending::DecideAgain(mark) => {
                 may_discard &= !matches!(mark, Some(Mark::RefusedEmpty(_)));
                 found = mark;
+            }
+            Ending::Raise(revision) => {
+                config.recovery_revision = revision;
+                host.node_stopped();
+                reverted::await_closed_database(&config).await;
             }
         }
     }
@@ -151,6 +161,8 @@ enum Ending {
     Exit(Exit),
     /// Its node has found out something about the directory, which is this mark if the directory may lack it.
     DecideAgain(Option<Mark>),
+    /// Its data is an old copy, and it starts again with this setting to raise its revision.
+    Raise(RecoveryRevision),
 }
 
 /// Logs etcd's lines for a member that was removed, and what the operator can do. That is no failure: the
@@ -198,6 +210,8 @@ struct Server {
     faults: mpsc::UnboundedReceiver<Fault>,
     workers: Workers,
     archive: Option<ArchiveThread>,
+    /// The archiver's report that this member has lost a revision.
+    lost_revisions: Option<mpsc::Receiver<u64>>,
     tracer: Option<Tracer>,
 }
 
@@ -211,31 +225,35 @@ struct Clients {
 
 impl Server {
     /// Starts a member. `found` is what the previous attempt has found out. `may_discard` says that none has
-    /// ended with an empty directory that the cluster refused, which bounds the attempts.
+    /// ended with an empty directory that the cluster refused, which bounds the attempts. `withheld` and
+    /// `has_run` were determined before the first attempt.
     async fn start(
         config: &Config,
         host: &mut Host,
         found: Option<Mark>,
         may_discard: bool,
+        withheld: Withheld,
+        has_run: bool,
     ) -> Result<Startup, ServerError> {
         let (bound, transport) = Bound::bind(&Arc::new(config.clone())).map_err(ServerError::Start)?;
         let root = RootPassword::read(config).map_err(ServerError::Start)?;
         let tracer = config.traces.as_ref().map(Tracer::start).transpose();
         let tracer = tracer.map_err(ServerError::Start)?;
         let is_removed = found == Some(Mark::Removed);
-        let (node, data_dir) = match start_node(config, &transport, &bound.endpoints, found, host).await {
-            Ok(Some(started)) => started,
-            Ok(None) => return Ok(Startup::Ended(Ending::Exit(Ok(())))),
-            Err(ServerError::Fault(Fault::Removed)) if is_removed => {
-                return Ok(Startup::Ended(Ending::Exit(Ok(()))));
-            }
-            Err(ServerError::Fault(Fault::Removed)) => {
-                log_removal(config);
-                bound.release().await;
-                return Ok(Startup::Ended(Ending::DecideAgain(Some(Mark::Removed))));
-            }
-            Err(cause) => return Err(cause),
-        };
+        let (node, data_dir) =
+            match start_node(config, &transport, &bound.endpoints, found, withheld, host).await {
+                Ok(Some(started)) => started,
+                Ok(None) => return Ok(Startup::Ended(Ending::Exit(Ok(())))),
+                Err(ServerError::Fault(Fault::Removed)) if is_removed => {
+                    return Ok(Startup::Ended(Ending::Exit(Ok(()))));
+                }
+                Err(ServerError::Fault(Fault::Removed)) => {
+                    log_removal(config);
+                    bound.release().await;
+                    return Ok(Startup::Ended(Ending::DecideAgain(Some(Mark::Removed))));
+                }
+                Err(cause) => return Err(cause),
+            };
         node.set_bulletin(bound.authenticator.time_exchange.clone());
         bound.endpoints.set_wait(waiting::of_node(config, &node));
         let (mut server, context, clients) = Self::assemble(config, bound, &transport, node, data_dir);
@@ -256,11 +274,15 @@ impl Server {
                 }));
             }
         }
+        if let Some(lost) = reverted::lost_revision(config, &server.node, has_run).await {
+            drop((clients, context));
+            return Ok(Startup::Ended(server.stop_to_raise(lost).await));
+        }
         let marks = Marks::of(config);
         let instance = config.self_add.as_ref().map(|self_add| marks.set_instance(&self_add.instance));
         let recorded = marks.set_cluster_known(false).and(instance.transpose());
         recorded.map_err(|fault| ServerError::Start(fault.to_string()))?;
-        server.start_member_tasks(config, &context);
+        server.start_member_tasks(config, &context, withheld);
         if server.node.has_replica_flag() && !server.node.is_replica() {
             warn!("--replica has no effect, because this member is a voter; it was promoted or forced");
         }
@@ -330,6 +352,7 @@ impl Server {
             faults,
             workers: bound.workers,
             archive: None,
+            lost_revisions: None,
             tracer: None,
         };
         server.spawn_until_drained(monitor);
@@ -350,7 +373,7 @@ impl Server {
     }
 
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
-    fn start_member_tasks(&mut self, config: &Config, context: &Arc<ServiceContext>) {
+    fn start_member_tasks(&mut self, config: &Config, context: &Arc<ServiceContext>, withheld: Withheld) {
         self.spawn_until_drained(quota::watch(context.clone()));
         if config.quotas.compacts_near_quota {
             self.spawn_until_drained(near_quota::run(context.clone()));
@@ -359,17 +382,24 @@ impl Server {
         let (metrics, faults) = (context.shared.backups.clone(), context.faults.clone());
         let is_plaintext = plaintext_backups::is_unintended(config);
         (metrics.is_plaintext).store(is_plaintext, std::sync::atomic::Ordering::Relaxed);
-        if let Some(backups) = Schedule::new(config, self.node.clone(), metrics, faults) {
+        if let Some(backups) = Schedule::new(config, self.node.clone(), withheld.schedule, metrics, faults) {
             self.spawn_until_drained(backups.run());
         }
         let archive = config.archive.clone();
         if let Some(location) = archive.location {
             self.node.report_archive_retention(archive.retention);
+            // A cluster that was restored or has grown would not get its present id from its flags again.
+            let mut cluster_ids = vec![self.node.cluster_id()];
+            cluster_ids.extend(Bootstrap::from_flags(config).map(|initial| initial.cluster_id));
+            cluster_ids.dedup();
+            let (lost_revisions, receiver) = mpsc::channel(1);
+            self.lost_revisions = Some(receiver);
             let (node, options) = (
                 self.node.clone(),
                 Options {
-                    // The start has already checked a directory.
-                    needs_precedent: is_plaintext && plaintext_backups::local_archive(config).is_none(),
+                    needs_precedent: withheld.archive,
+                    cluster_ids,
+                    lost_revisions: reverted::may_raise(config).then_some(lost_revisions),
                     allows_plaintext: archive.allows_plaintext,
                     ..Options::new(archive.retention, archive.recipients)
                 },
@@ -400,6 +430,30 @@ impl Server {
             (true, true) => Ending::DecideAgain(Some(Mark::RefusedEmpty(cause.to_string()))),
             (true, false) => Ending::Exit(failed(&cause)),
             (false, _) => Ending::DecideAgain(None),
+        }
+    }
+
+    /// Stops a member whose archive has the revision `lost`, which its data lacks, so that it can start again
+    /// and raise its revision. It does not wait for calls in flight, because each write reuses a revision.
+    async fn stop_to_raise(mut self, lost: u64) -> Ending {
+        warn!(
+            revision = self.node.reader().revision(),
+            "archived-revision" = lost,
+            "the archive has changes that this cluster has not made, so the data directory is an old copy; starting again \
+             to raise the revision. To get those changes back, restore from the archive; see docs/archive.md"
+        );
+        self.stop.cut.cancel();
+        self.archive = None;
+        self.drain().await;
+        self.vital.shutdown().await;
+        self.node.shutdown().await;
+        self.workers.stop().await;
+        if let Some(tracer) = self.tracer.take() {
+            tracer.stop().await;
+        }
+        match reverted::request(&self.config, &self.node, lost) {
+            Ok(revision) => Ending::Raise(revision),
+            Err(fault) => Ending::Exit(failed(&fault.into())),
         }
     }
 
@@ -519,11 +573,12 @@ impl Server {
         self.spawn_until_drained(agreement);
     }
 
-    /// Serves until a signal or a failure.
+    /// Serves until a signal, a failure, or the discovery that its data is an old copy.
     async fn serve(mut self, config: &Config, host: &mut Host) -> Ending {
         tokio::select! {
             signal = host.stop_signal() => info!(signal, "received signal; shutting down"),
             cause = first_failure(&self.node, &mut self.vital, &mut self.faults) => return self.fail(config, cause, false).await,
+            Some(lost) = async { self.lost_revisions.as_mut()?.recv().await } => return self.stop_to_raise(lost).await,
         }
         Ending::Exit(self.end().await)
     }

@@ -63,6 +63,9 @@ pub(super) struct Preparation<'p> {
     /// The newest responses of the peers. They are dropped after a pause or a rename of the data, so that the
     /// peers are asked again.
     peers: Option<(PeerProbe, Peers)>,
+    /// See [`Facts::backup`]. It is looked for only once, so that an outage of the bucket cannot end the
+    /// wait.
+    backup: Option<String>,
     first_asked: Option<Instant>,
     /// When `--self-add-rejoin-delay` ends.
     rejoins_at: Option<Instant>,
@@ -100,6 +103,7 @@ impl<'p> Preparation<'p> {
             initial: None,
             former_peers: Vec::new(),
             peers: None,
+            backup: None,
             first_asked: None,
             rejoins_at: rejoin_delay.map(|delay| Instant::now() + delay),
             offers: JoinSet::new(),
@@ -162,6 +166,7 @@ impl<'p> Preparation<'p> {
             disk,
             flags: gather::flags(config),
             peers: self.peers.as_ref().map(|(_, peers)| peers.clone()),
+            backup: self.backup.clone(),
             waited: self.first_asked.map_or(Duration::ZERO, |at| at.elapsed()),
         })
     }
@@ -294,15 +299,17 @@ impl<'p> Preparation<'p> {
         Ok(())
     }
 
-    /// Determines the initial cluster. With `--strict-bootstrap`, the initial members wait for each other
-    /// before they bootstrap, so this also starts responding to their requests.
+    /// Determines the initial cluster, and looks for its backups. With `--strict-bootstrap`, the initial
+    /// members wait for each other before they bootstrap, so this also starts responding to their requests. A
+    /// member that has found a backup does not respond, because the others may have no access to that backup.
     async fn begin_without_data(&mut self, disk: &Disk) -> Result<Bootstrap, ServerError> {
         let config = self.config;
         let initial = plan::initial_cluster(self.config).await.map_err(failure)?;
-        if config.membership.strict_bootstrap
-            && !config.cluster.joins_existing
-            && disk.cluster == Evidence::None
-        {
+        if config.cluster.joins_existing || disk.cluster != Evidence::None {
+            return Ok(initial);
+        }
+        self.backup = gather::backups::find(config, &initial).await;
+        if config.membership.strict_bootstrap && self.backup.is_none() {
             let (cluster_id, member_id, timeout) =
                 (initial.cluster_id, initial.member_id, request_timeout(config));
             for address in config.listen.peer_addresses().map_err(failure)? {
@@ -401,7 +408,10 @@ impl<'p> Preparation<'p> {
         };
         self.endpoints.set_wait(move || wait.clone());
         if (self.logged.as_ref()).is_none_or(|(last, at)| *last != text || at.elapsed() >= REPEAT_LOG_AFTER) {
-            info!(reason = text, "waiting to join the cluster");
+            match reason {
+                Reason::LostData => warn!(reason = text, "refusing to bootstrap an empty cluster"),
+                _ => info!(reason = text, "waiting to join the cluster"),
+            }
             self.logged = Some((text, Instant::now()));
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use super::decision::Mark;
 use super::listeners::{self, Listeners};
+use super::plaintext_backups::{self, Withheld};
 use super::prepare::{Preparation, Prepared};
 use super::{Host, ServerError, plan};
 use crate::api::router::Router;
@@ -133,12 +134,13 @@ impl Bound {
 
 /// Decides how the member starts, and starts its node. Returns `None` if a signal came first. A member that
 /// was removed fails with [`Fault::Removed`]. `found` is what the previous node of this process has found out
-/// about the directory.
+/// about the directory. `withheld` is recorded there.
 pub(super) async fn start_node(
     config: &Config,
     transport: &Arc<PeerTransport>,
     endpoints: &Endpoints,
     found: Option<Mark>,
+    withheld: Withheld,
     host: &mut Host,
 ) -> Result<Option<(Node, DataDir)>, ServerError> {
     let preparing = async {
@@ -147,6 +149,7 @@ pub(super) async fn start_node(
         let prepared = Preparation::new(config, &**transport, endpoints, found).run().await?;
         // The data that was set aside may have had other keys.
         check_keys(config, &encoding).await.map_err(ServerError::Start)?;
+        plaintext_backups::note_destinations(config, withheld).await;
         Ok::<_, ServerError>((encoding, prepared))
     };
     let Some((encoding, prepared)) = unless_stopped(host, preparing).await.transpose()? else {

@@ -111,6 +111,7 @@ async fn lose_and_restore(archive: &Archive) -> String {
     let timeline = archive.reaches(revision).await;
     members.iter_mut().for_each(Member::kill);
     members.iter().for_each(Member::wipe);
+    archive.refuses_bootstrap(&mut members[0]).await;
 
     assert!(archive.run("verify").expect("a sound archive").contains("damaged files: 0, gaps: 0"));
     assert!(archive.run("history --prefix m2").expect("a history").contains("\tm2\t"));

@@ -118,7 +118,7 @@ async fn an_empty_cluster_on_the_same_url_leaves_the_history_alone() {
     let old = archive.reaches(revision).await;
     let (id, files) = (text(&old["timeline"]), crate::backup::tools::tree(&scratch.path().join("archive")));
     member.wipe();
-    archive.start(std::slice::from_mut(&mut member), &[]).await;
+    archive.start(std::slice::from_mut(&mut member), &["--initial-cluster-token=another"]).await;
     member.logs("archived a base").await;
     member.stop().await;
     let now = crate::backup::tools::tree(&scratch.path().join("archive"));

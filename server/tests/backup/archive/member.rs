@@ -115,7 +115,9 @@ async fn a_recipient_encrypts_the_archive_and_scheduled_backups() {
         tree(&scratch.path().join("backups")).into_keys().filter(|name| name.extension().unwrap() != "part");
     let backups: Vec<_> = backups.map(|name| scratch.path().join("backups").join(name)).collect();
     assert!(backups.len() <= 3 && key != other);
-    for path in archive.files("").iter().chain(&backups) {
+    let mut files = archive.files("");
+    files.retain(|path| !archive.files("/cluster-").contains(path));
+    for path in files.iter().chain(&backups) {
         assert!(
             path.extension().unwrap() == "age"
                 && fs::read(path).unwrap().starts_with(b"age-encryption.org/v1")

@@ -5,12 +5,14 @@ mod bucket;
 mod clouds;
 mod commands;
 mod credentials;
+mod emptied;
 mod gaps;
 mod init;
 mod isolation;
 mod manual;
 mod member;
 mod put_back;
+mod reverted;
 mod s3;
 // The attribute lets clippy see that the functions for `on_each_provider!` are tests.
 #[cfg(test)]
@@ -28,7 +30,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::Value;
 
 use crate::backup::data::Client;
-use crate::backup::member::cluster;
+use crate::backup::member::{LOST_DATA, cluster};
 use crate::backup::tools::kelson;
 
 /// How the names of the variables begin, in upper case, that could lead a test to a real bucket, identity or
@@ -86,6 +88,14 @@ impl Archive {
         for member in members {
             member.ready().await;
         }
+    }
+
+    /// Starts `member` on an empty directory, which must refuse to bootstrap. It is then killed and wiped.
+    async fn refuses_bootstrap(&self, member: &mut Member) {
+        member.start_with(self.kelson().args(["--archive-url", &self.url]));
+        member.logs(LOST_DATA).await;
+        member.kill();
+        member.wipe();
     }
 
     /// Starts a single member, and waits for its first base.

@@ -107,6 +107,7 @@ async fn a_cluster_whose_disks_are_lost_comes_back_from_s3() {
     let killed = Instant::now();
     members.iter_mut().for_each(Member::kill);
     members.iter().for_each(Member::wipe);
+    archive.refuses_bootstrap(&mut members[0]).await;
 
     assert!(archive.run("verify").unwrap().contains("damaged files: 0, gaps: 0"));
     archive.run("export --at latest latest.db").unwrap();

@@ -9,7 +9,7 @@ use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, IDENTITY};
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::archive::name::{self, File};
+use kelson_member::archive::name::{self, File, IdFile};
 use kelson_member::archive::{deletion, time};
 use kelson_member::frontend::status_page::units::bytes;
 
@@ -66,11 +66,15 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     }
     let mut bar = progress::bar("deleting", size(&files));
     let mut deleted_bytes = 0_u64;
+    // The id files go first, because the command no longer finds a timeline that has nothing else.
+    let id_files = source.catalog.id_files.iter().filter(|file| file.timeline == listing.id);
+    let ids_deleted =
+        source.runtime.block_on(source.reader.bucket.delete(id_files.map(IdFile::name).collect()));
     let deleting = deletion::delete(&*source.reader.bucket, &files, |batch| {
         deleted_bytes = deleted_bytes.saturating_add(size(batch));
         bar(deleted_bytes);
     });
-    source.runtime.block_on(deleting).map_err(|error| {
+    source.runtime.block_on(deleting).and(ids_deleted).map_err(|error| {
         let advice = match deletion::is_lock(&error.to_string()) {
             true => "; the bucket keeps some files immutable, so repeat the command once their policy or hold has ended",
             false => "",

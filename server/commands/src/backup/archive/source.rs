@@ -13,7 +13,6 @@ use crate::common::output::{CommandError, say};
 use crate::common::progress;
 use kelson_member::archive::catalog::{Catalog, Listing};
 use kelson_member::archive::client::{TOOL_PATIENCE, User};
-use kelson_member::archive::name::Content;
 use kelson_member::archive::object_bucket::ObjectBucket;
 use kelson_member::archive::reader::{Reader, Restored};
 use kelson_member::archive::route::{Rival, Route, Target, selects};
@@ -113,11 +112,7 @@ impl Source {
     /// earlier restore.
     pub(super) fn highest_revision(&self) -> u64 {
         let files = self.catalog.timelines.iter().flat_map(Listing::files);
-        let revisions = files.map(|file| match file.content {
-            Content::Base(base) => base.at.revision,
-            Content::Segment(span) | Content::Tail(span) => span.to.revision,
-        });
-        revisions.max().unwrap_or(0)
+        files.map(|file| file.content.revision()).max().unwrap_or(0)
     }
 
     /// Returns the state of the keys that `filter` selects at `target`.

@@ -31,8 +31,9 @@ use tracing::{info, warn};
 use self::machine::{Action, Ending, Machine, Open, Outcome, Proofs, Report, Rules, View};
 pub(crate) use self::metrics::{ArchiveMetrics, Task};
 pub(crate) use self::thread::ArchiveThread;
+pub(crate) use self::work::is_sole_voter;
 use super::bucket::Bucket;
-use super::name::{self, Content};
+use super::name::{self, Content, IdFile};
 use super::time;
 use crate::base::envelope::Recipients;
 
@@ -51,6 +52,12 @@ pub(crate) struct Options {
     pub needs_precedent: bool,
     /// Whether an archiver without a recipient may write into a timeline whose files are all encrypted.
     pub allows_plaintext: bool,
+    /// The cluster ids for which each timeline gets an [`IdFile`].
+    pub cluster_ids: Vec<u64>,
+    /// Receives the archive's highest revision if this member is the only voter, and the timeline has changes
+    /// that it has lost. The receiver must stop the archiver, and raise the revision. Without a receiver, the
+    /// archiver only begins another timeline.
+    pub lost_revisions: Option<mpsc::Sender<u64>>,
     /// The length of the seconds in which the archiver's timers are given. A simulation shortens it.
     pub second: Duration,
     pub queue_bytes: usize,
@@ -63,6 +70,8 @@ impl Options {
             recipients,
             needs_precedent: false,
             allows_plaintext: false,
+            cluster_ids: Vec::new(),
+            lost_revisions: None,
             second: Duration::from_secs(1),
             queue_bytes: QUEUE_BYTES,
         }
@@ -97,6 +106,12 @@ pub(crate) struct Archiver {
     needs_precedent: AtomicBool,
     /// See [`Options::allows_plaintext`].
     allows_plaintext: bool,
+    /// See [`Options::cluster_ids`].
+    cluster_ids: Vec<u64>,
+    /// The id files that the last listing did not have. They are written after the next segment.
+    missing_id_files: parking_lot::Mutex<Vec<IdFile>>,
+    /// See [`Options::lost_revisions`].
+    lost_revisions: Option<mpsc::Sender<u64>>,
     /// The timeline of the last listing, and whether all of its files were encrypted. `None` if it had none.
     listed_encryption: parking_lot::Mutex<Option<(u64, bool)>>,
     /// Whether segments arrive faster than they are compressed.
@@ -157,6 +172,9 @@ impl Archiver {
             has_met_encryption: AtomicBool::new(false),
             needs_precedent: options.needs_precedent.into(),
             allows_plaintext: options.allows_plaintext,
+            cluster_ids: options.cluster_ids,
+            missing_id_files: parking_lot::Mutex::default(),
+            lost_revisions: options.lost_revisions,
             listed_encryption: parking_lot::Mutex::default(),
             is_behind: AtomicBool::new(false),
             has_base_failed: AtomicBool::new(false),

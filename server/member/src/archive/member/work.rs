@@ -5,13 +5,14 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use kelson_raft::node::Node;
 use kelson_storage::archive::Span;
 use kelson_storage::command::{Command, TimelineChange};
 
 use super::Archiver;
 use super::machine::{Body, Findings, Outcome, Upkeep};
 use crate::archive::catalog::{Catalog, Listing};
-use crate::archive::name::{self, Content, File};
+use crate::archive::name::{self, Content, File, IdFile};
 use crate::archive::{check, deletion};
 use crate::base::blocking::spawn_blocking;
 use crate::base::envelope;
@@ -19,6 +20,11 @@ use crate::base::envelope;
 /// Converts an error to its text.
 pub(super) fn text<T>(result: io::Result<T>) -> Result<T, String> {
     result.map_err(|error| error.to_string())
+}
+
+/// Whether `node` is the only voter of its cluster. No other voter can then make up for its lost writes.
+pub(crate) fn is_sole_voter(node: &Node) -> bool {
+    node.members().iter().all(|member| member.is_learner != (member.id == node.id()))
 }
 
 impl Archiver {
@@ -63,9 +69,12 @@ impl Archiver {
         }
     }
 
-    /// Lists the files of `timeline`, and remembers whether they are encrypted.
+    /// Lists the files of `timeline`, and remembers whether they are encrypted and which id files are
+    /// missing.
     async fn files(&self, timeline: u64) -> io::Result<Listing> {
         let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
+        let wanted = self.cluster_ids.iter().map(|&cluster_id| IdFile { timeline, cluster_id });
+        *self.missing_id_files.lock() = wanted.filter(|file| !catalog.id_files.contains(file)).collect();
         let listing = catalog.timelines.pop().unwrap_or_default();
         let has_files = listing.files().next().is_some();
         *self.listed_encryption.lock() =
@@ -91,12 +100,27 @@ impl Archiver {
     /// member has uploaded it. Otherwise the upload is skipped if the bucket has the segment.
     pub(super) async fn upload(&self, span: Span, body: Body, is_first: bool) -> io::Result<()> {
         self.put_if_missing(span, body, is_first).await?;
+        self.put_id_files(span.timeline).await;
         // The cached file is no longer needed. If the lock is taken, `pack` is about to replace that file
         // anyway.
         if let Ok(mut newest) = self.newest_file.try_lock() {
             newest.take_if(|(packed, _)| *packed == span);
         }
         Ok(())
+    }
+
+    /// Writes the missing id files of `timeline`. A failure must not hold up the segments, so it is only
+    /// logged, and the next listing leads to another attempt.
+    async fn put_id_files(&self, timeline: u64) {
+        let missing: Vec<_> =
+            self.missing_id_files.lock().extract_if(.., |file| file.timeline == timeline).collect();
+        for name in missing.iter().map(IdFile::name) {
+            let content =
+                Bytes::from_static(b"The name of this file has the id of this timeline's cluster.\n");
+            if let Err(error) = self.bucket.put(&name, content).await {
+                tracing::warn!(name, %error, "cannot record the cluster id in the archive");
+            }
+        }
     }
 
     async fn put_if_missing(&self, span: Span, body: Body, is_first: bool) -> io::Result<()> {
@@ -191,6 +215,9 @@ impl Archiver {
         let compare = |end| Some((end, store.feed().has_passed(timeline, &end)?));
         let passed = listing.ends().filter_map(compare).collect();
         let is_current = store.timeline().is_some_and(|current| current.id == timeline);
+        if is_fresh && is_current {
+            self.report_lost_changes(&listing)?;
+        }
         let members = self.node.members();
         let peers = members.iter().filter_map(|member| self.node.peer_status(member.id));
         Ok(Box::new(Findings {
@@ -200,6 +227,30 @@ impl Archiver {
             data_bytes: store.projected_in_use(),
             listing,
         }))
+    }
+
+    /// Fails, and reports that to [`Options::lost_revisions`](super::Options::lost_revisions), if `listing`
+    /// has changes that the only voter has not made. The member must have passed a read barrier since the
+    /// listing.
+    ///
+    /// The failure keeps the cluster in this timeline. So if the member crashes before it has raised its
+    /// revision, its next start finds the same proof.
+    fn report_lost_changes(&self, listing: &Listing) -> io::Result<()> {
+        let Some(receiver) = self.lost_revisions.as_ref().filter(|_| is_sole_voter(&self.node)) else {
+            return Ok(());
+        };
+        let store = self.node.reader();
+        let highest = listing.files().map(|file| file.content.revision()).max().unwrap_or(0);
+        // The member may have served clients while the archive was down, and so have passed that revision.
+        let is_foreign_change = |Span { from, to, .. }| {
+            from.revision < to.revision && store.feed().has_passed(listing.id, &to) == Some(false)
+        };
+        if highest <= store.revision() && !listing.links.iter().map(|link| link.span).any(is_foreign_change) {
+            return Ok(());
+        }
+        // A full or closed channel means that the member is stopping already.
+        let _ = receiver.try_send(highest);
+        Err(io::Error::other("it has changes that this cluster has not made"))
     }
 
     /// Deletes `files`, and what interrupted writes have left in the directories of `timeline`.

@@ -1,22 +1,28 @@
 //! [`Directory`]: one member's files in the backup directory, and the free space there. All calls block.
 //!
 //! A backup is named `kelson-<member id>-<UTC time>.db`, followed by `.zst.age` if it is encrypted, and by
-//! `.stale` if it was taken without a leader. No other file is touched, so members can share a directory.
+//! `.stale` if it was taken without a leader. No other member's file is touched, so members can share a
+//! directory.
+//!
+//! A member that has lost its data knows only the ids that its flags give. If it runs under another id, as
+//! after a restore, the empty file `.kelson-cluster-<cluster id of the flags>-member-<member id>` leads from
+//! those flags to its backups.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use kelson_storage::disk::Disk;
 use kelson_storage::disk::os::RealDisk;
+use kelson_storage::disk::{Disk, owner};
 use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::file::PART_SUFFIX;
 use crate::backup::space::check_reserve;
 use crate::base::calendar::timestamp;
+use crate::config::bootstrap::Bootstrap;
 
 /// The time in the name of a backup.
 const TIME_LAYOUT: &str = "%Y%m%dT%H%M%SZ";
@@ -82,6 +88,16 @@ impl Directory {
         Ok(names.iter().filter_map(|name| self.parse(name)).collect())
     }
 
+    /// Lets [`find_backup`] find this member's backups for the `initial` cluster, which need not list it.
+    pub(crate) fn link_to(&self, initial: &Bootstrap) -> Result<(), Fault> {
+        let path = self.path.join(format!("{}{:016x}", link_prefix(initial), self.member_id));
+        if initial.members.iter().any(|member| member.id == self.member_id) || path.exists() {
+            return Ok(());
+        }
+        owner::prepare_file(&path);
+        fs::write(&path, b"").map_err(|error| Fault::io("write", &path, error))
+    }
+
     /// Deletes a backup.
     pub(crate) fn remove(&self, backup: Backup) -> Result<(), Fault> {
         remove(&self.path_of(backup))
@@ -93,9 +109,38 @@ impl Directory {
     }
 }
 
-/// Whether `name` is that of a backup of any member which is not encrypted.
-pub(crate) fn is_plaintext_backup(name: &str) -> bool {
-    name.starts_with("kelson-") && name.trim_end_matches(STALE_SUFFIX).ends_with("Z.db")
+/// Returns the name of the newest backup in `directory` that was taken by a member of the `initial` cluster,
+/// or by a member that had the same flags.
+pub(crate) fn find_backup(directory: &Path, initial: &Bootstrap) -> io::Result<Option<String>> {
+    let (names, prefix) = (names_in(directory)?, link_prefix(initial));
+    let linked = names.iter().filter_map(|name| u64::from_str_radix(name.strip_prefix(&prefix)?, 16).ok());
+    let mut newest = None;
+    for member_id in initial.members.iter().map(|member| member.id).chain(linked) {
+        let member = Directory { path: directory.to_owned(), member_id, data: Vec::new() };
+        newest = newest.max(names.iter().filter_map(|name| Some((member.parse(name)?, name))).max());
+    }
+    Ok(newest.map(|(_, name)| name.clone()))
+}
+
+/// Returns what the names begin with that [`Directory::link_to`] writes for the `initial` cluster.
+fn link_prefix(initial: &Bootstrap) -> String {
+    format!(".kelson-cluster-{:016x}-member-", initial.cluster_id)
+}
+
+/// Whether `directory` has a backup of any member that is not encrypted.
+pub(crate) fn has_plaintext_backup(directory: &Path) -> io::Result<bool> {
+    let names = names_in(directory)?;
+    Ok(names
+        .iter()
+        .any(|name| name.starts_with("kelson-") && name.trim_end_matches(STALE_SUFFIX).ends_with("Z.db")))
+}
+
+/// Returns the names in `directory`, which need not exist.
+fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+    }
 }
 
 fn remove(path: &Path) -> Result<(), Fault> {

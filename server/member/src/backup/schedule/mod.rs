@@ -23,8 +23,8 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::catalog::{Catalog, Entry};
-pub(crate) use self::directory::is_plaintext_backup;
 use self::directory::{Backup, Directory};
+pub(crate) use self::directory::{find_backup, has_plaintext_backup};
 use super::file::SnapshotFile;
 use super::freshness::Freshness;
 use super::space::own_directories;
@@ -32,6 +32,7 @@ use super::stream::{SnapshotError, SnapshotStream};
 use crate::base::blocking::spawn_blocking;
 use crate::base::clock::wall_time;
 use crate::base::envelope::{Packer, Recipients};
+use crate::config::bootstrap::Bootstrap;
 use crate::config::{AutoBackup, Config};
 
 /// Longest pause after a failed backup. Each attempt reads the whole database.
@@ -62,6 +63,11 @@ enum BackupError {
     Directory(#[from] Fault),
     #[error("this member has no leader, so its backup is marked as stale: it may lack acknowledged writes")]
     Stale,
+    #[error(
+        "skipped the backup: the data is encrypted, but its backups in the new --auto-backup-dir would not be. Set \
+         --archive-recipient to a public key from `age-keygen`, or give --allow-plaintext-backups"
+    )]
+    Plaintext,
 }
 
 /// The task that takes the backups.
@@ -69,7 +75,11 @@ pub(crate) struct Schedule {
     node: Node,
     settings: AutoBackup,
     recipients: Recipients,
+    /// Whether backups are skipped until the directory has an unencrypted one.
+    needs_precedent: bool,
     directory: Arc<Directory>,
+    /// The cluster that this member's flags would bootstrap.
+    initial: Option<Bootstrap>,
     /// The directory `member`, and how far its store was before this member served clients.
     member: PathBuf,
     /// The revision before any write of this member's clients.
@@ -86,10 +96,12 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     /// Returns the schedule that `config` asks for, if any. Corruption of the member's own database is
-    /// reported to `faults`.
+    /// reported to `faults`. With `needs_precedent`, it writes only into a directory that has an unencrypted
+    /// backup.
     pub(crate) fn new(
         config: &Config,
         node: Node,
+        needs_precedent: bool,
         metrics: Arc<BackupMetrics>,
         faults: mpsc::UnboundedSender<Fault>,
     ) -> Option<Self> {
@@ -108,7 +120,9 @@ impl Schedule {
             node,
             settings,
             recipients,
+            needs_precedent,
             directory,
+            initial: Bootstrap::from_flags(config),
             member,
             catalog: None,
             stale: None,
@@ -182,6 +196,7 @@ impl Schedule {
 
     async fn back_up(&mut self) -> Result<(), BackupError> {
         let (catalog, found) = self.scan().await?;
+        self.refuse_first_plaintext().await?;
         let (began, time) = (Instant::now(), unused_time(&found).await);
         let freshness = Freshness::wait(&self.node).await?;
         let (is_stale, applied) = (freshness == Freshness::Stale, self.node.reader().applied());
@@ -210,12 +225,34 @@ impl Schedule {
         if let Err(error) = blocking(move || catalog.lock().prune(retention)).await {
             warn!(%error, "cannot delete an old backup");
         }
+        if let Some(initial) = self.initial.clone() {
+            let directory = self.directory.clone();
+            if let Err(error) = blocking(move || directory.link_to(&initial)).await {
+                warn!(%error, "cannot record the cluster id beside the backups");
+            }
+        }
         if is_stale {
             self.stale = Some((backup, applied));
             warn!(path = %path.display(), revision, bytes, "saved a stale backup");
             return Err(BackupError::Stale);
         }
         info!(path = %path.display(), revision, bytes, took = ?began.elapsed(), "saved a scheduled backup");
+        Ok(())
+    }
+
+    /// Fails if the directory must have an unencrypted backup, and has none. It is read again for each
+    /// backup, because its volume may have been mounted since.
+    async fn refuse_first_plaintext(&mut self) -> Result<(), BackupError> {
+        if self.needs_precedent {
+            let path = self.directory.path.clone();
+            let scan = move || {
+                has_plaintext_backup(&path).map_err(|error| Fault::io("open directory", &path, error))
+            };
+            if !blocking(scan).await? {
+                return Err(BackupError::Plaintext);
+            }
+            self.needs_precedent = false;
+        }
         Ok(())
     }
 

@@ -39,6 +39,9 @@ reasons! {
     PeerRunsEtcd "peer_runs_etcd" "it has no data, and a peer still has etcd's"
         "Start it on etcd's data directory. For a new cluster, stop that peer and empty its data directory.",
     NoPeer "no_peer" "it has no data, and too few peers respond" "Start the other members.",
+    LostData "lost_data" "it has no data, and its archive or its backups have its cluster's"
+        "Mount its data volume, start the members that have the data, or restore a backup. For a new, empty cluster, \
+         change --initial-cluster-token.",
     NotAMember "not_a_member" "it has no data, and the cluster does not list it"
         "Run `kelson member add`, or correct --initial-advertise-peer-urls.",
     NoQuorum "no_quorum" "it needs a quorum"

@@ -66,7 +66,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(backup(report));
     problems.extend(archive(report));
     problems.extend(report.backup.is_plaintext.then(|| {
-        let text = "The data is encrypted, but its backups are not.";
+        let text = "The data is encrypted, but its backups are not, so a new destination gets none.";
         Problem::new(ProblemKind::PlaintextBackup, Some(&report.member_id), text)
     }));
     problems.extend(report.downgrade.as_ref().map(|version| {

@@ -1,8 +1,8 @@
 //! [`Facts`]: everything that the startup decision depends on.
 //!
-//! There are three sources: the data directory ([`Disk`]), the command line ([`Flags`]), and the other
-//! members ([`Peers`]). `gather/` reads them into these plain values, so that [`decide`](super::decide) needs
-//! no I/O and tests can enumerate its inputs.
+//! There are four sources: the data directory ([`Disk`]), the command line ([`Flags`]), the other members
+//! ([`Peers`]), and the member's backups. `gather/` reads them into these plain values, so that
+//! [`decide`](super::decide) needs no I/O and tests can enumerate its inputs.
 
 use std::time::Duration;
 
@@ -16,6 +16,9 @@ pub(crate) struct Facts {
     /// What the other members responded. It is `None` until the decision asks for it, so that an ordinary
     /// restart needs no network.
     pub peers: Option<Peers>,
+    /// A description of a backup of the cluster that this member would bootstrap, if it has found one. A
+    /// member without data looks for one before it asks its peers.
+    pub backup: Option<String>,
     /// The time since the peers were first asked, for the timeout of a join.
     pub waited: Duration,
 }

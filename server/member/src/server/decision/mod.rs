@@ -108,6 +108,8 @@ pub(crate) enum Remedy {
     OwnDirectoryOrReplace,
     /// Put the missing files back, or repeat the command that has not finished.
     Repair,
+    /// Restore a backup, or pass a new `--initial-cluster-token`.
+    RestoreOrNewToken,
     /// Pass a new `--restored` token.
     Restored,
     /// Remove `--force-new-cluster`.

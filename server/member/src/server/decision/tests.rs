@@ -116,7 +116,7 @@ fn for_all(peer_counts: &[usize], mut check: impl FnMut(&Facts, &Outcome)) {
     for (disk, flags) in
         disks().into_iter().flat_map(|disk| all_flags().map(move |flags| (disk.clone(), flags)))
     {
-        let facts = Facts { disk, flags, peers: None, waited: Duration::ZERO };
+        let facts = Facts { disk, flags, peers: None, backup: None, waited: Duration::ZERO };
         let outcome = decide(&facts);
         check(&facts, &outcome);
         let is_distinct = facts.flags.self_add || !facts.disk.has_own_instance;
@@ -126,7 +126,12 @@ fn for_all(peer_counts: &[usize], mut check: impl FnMut(&Facts, &Outcome)) {
         for (number, peers) in all_peers.iter().enumerate() {
             facts.peers = Some(peers.clone());
             facts.waited = if number % 2 == 0 { Duration::ZERO } else { RESOLVE_TIMEOUT };
-            check(&facts, &decide(&facts));
+            let outcome = decide(&facts);
+            check(&facts, &outcome);
+            if matches!(outcome, Outcome::Bootstrap | Outcome::Wait(Reason::NoPeer, _)) {
+                let facts = Facts { backup: Some("a backup".into()), ..facts.clone() };
+                check(&facts, &decide(&facts));
+            }
         }
     }
 }
@@ -172,6 +177,8 @@ fn the_invariants_hold_for_all_facts() {
                     && (!flags.strict_bootstrap || do_all_agree || is_expected)
                     && disk.cluster == Evidence::None
                     && !is_shown
+                    && (facts.backup.is_none()
+                        || any_view(facts, |view| view.has_own_ids && view.applied > 0))
                     && !flags.joins_existing
                     && peers.is_some()
             }
@@ -254,6 +261,7 @@ fn follow(facts: &mut Facts, outcome: Outcome) {
                 (flags.joins_existing, facts.peers) = (true, running(ADDED, false));
             }
             Remedy::Repair => disk.data = Data::Used,
+            Remedy::RestoreOrNewToken => facts.backup = None,
             Remedy::Restored => disk.token = Token::New,
             Remedy::RemoveForce => flags.forces = false,
         },
@@ -284,7 +292,7 @@ fn empty(flags: Flags, state: PeerState) -> Facts {
         is_due_to_rejoin: false,
         token: Token::UsedOrAbsent,
     };
-    Facts { disk, flags, peers: Some(peers([state])), waited: Duration::ZERO }
+    Facts { disk, flags, peers: Some(peers([state])), backup: None, waited: Duration::ZERO }
 }
 
 /// The example of the module documentation.
@@ -358,6 +366,24 @@ fn a_member_without_data_starts_whenever_that_is_harmless() {
 }
 
 #[test]
+fn a_backup_prevents_a_bootstrap_unless_a_peer_has_the_clusters_data() {
+    let (own, member) = (Some(OWN.member_id), PeerState::Member);
+    for (self_heal, state, expected) in [
+        (false, PeerState::Silent("refused".into()), "Wait(LostData"),
+        (true, PeerState::Empty, "Wait(LostData"),
+        (false, member(View { applied: 0, ..view(false, own, false) }), "Wait(LostData"),
+        (false, member(view(false, own, false)), "Bootstrap"),
+        (true, member(view(true, own, false)), "Bootstrap"),
+        (true, member(view(true, own, true)), "RecordCluster"),
+    ] {
+        let flags = Flags { self_heal, ..Flags::default() };
+        let facts = Facts { backup: Some("a backup".into()), ..empty(flags, state) };
+        let outcome = format!("{:?}", decide(&facts));
+        assert!(outcome.starts_with(expected), "{outcome} for {facts:#?}");
+    }
+}
+
+#[test]
 fn a_token_waits_for_an_election_and_takes_effect_once_the_others_have_resumed() {
     let own = |has_quorum, has_resumed| {
         PeerState::Member(View { has_resumed, ..view(has_quorum, Some(OWN.member_id), true) })
@@ -419,6 +445,7 @@ fn a_new_replica_joins_only_as_a_learner() {
             },
             flags: Flags { joins_existing: true, replica, self_heal, ..Flags::default() },
             peers: Some(peers([PeerState::Member(view)])),
+            backup: None,
             waited: Duration::ZERO,
         };
         let outcome = format!("{:?}", decide(&facts));

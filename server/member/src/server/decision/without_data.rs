@@ -1,8 +1,8 @@
 //! The startup decision for a member whose data directory is empty.
 //!
 //! An empty directory can mean that the cluster is new, that the member is new, or that the member has lost
-//! its data. Only the peers can tell which. Depending on their responses and on its flags, the member does
-//! one of these things:
+//! its data. Only the peers and the member's backups can tell which. Depending on those and on its flags,
+//! the member does one of these things:
 //!
 //! * It bootstraps a new cluster, if nothing shows that the cluster exists.
 //! * It joins under the id that `member add` created for it (`--initial-cluster-state=existing`).
@@ -151,6 +151,13 @@ fn as_joiner(facts: &Facts, peers: &Peers) -> Outcome {
 /// this member has bootstrapped the cluster already.
 fn bootstrap(facts: &Facts, peers: &Peers) -> Outcome {
     let is_expected = peers.views().any(|(_, view)| view.has_quorum && view.has_own_ids);
+    // An initial member that starts late finds the backups of the others, and must still join them.
+    let is_late = is_expected || peers.views().any(|(_, view)| view.has_own_ids && view.applied > 0);
+    if let Some(backup) = &facts.backup
+        && !is_late
+    {
+        return Outcome::Wait(Reason::LostData, lost_data(backup));
+    }
     if !facts.flags.strict_bootstrap || is_expected {
         return Outcome::Bootstrap;
     }
@@ -172,6 +179,18 @@ fn bootstrap(facts: &Facts, peers: &Peers) -> Outcome {
         ),
         false => Outcome::Bootstrap,
     }
+}
+
+/// Returns the problem of an empty member that has found `backup`, a backup of its cluster.
+fn lost_data(backup: &str) -> Problem {
+    let text = format!(
+        "this data directory is empty, but this cluster has run before: {backup}. If the data volume is not mounted, mount \
+         it and restart this member. If other members still have the data, start them, and replace this one. If the data \
+         is lost, stop all members and run `kelson snapshot restore --replace`; see docs/backup.md, or docs/helm.md for \
+         the Helm chart. To start a new, empty cluster instead, restart all members with a new --initial-cluster-token, \
+         which is the value clusterToken in the Helm chart"
+    );
+    problem(Remedy::RestoreOrNewToken, text)
 }
 
 /// Returns a wait whose text has the peers' states between `before` and `after`.

@@ -1,6 +1,7 @@
-//! Gathers the facts of the startup decision: the flags here, the data directory in `disk.rs`, and the peers
-//! in `peers.rs`.
+//! Gathers the facts of the startup decision: the flags here, the data directory in `disk.rs`, the peers in
+//! `peers.rs`, and the member's backups in `backups.rs`.
 
+pub(super) mod backups;
 pub(super) mod disk;
 pub(super) mod peers;
 
@@ -33,6 +34,7 @@ pub fn refusal_before_claim(config: &Config) -> Option<String> {
         disk: disk::before_claim(config)?,
         flags: flags(config),
         peers: None,
+        backup: None,
         waited: Duration::ZERO,
     };
     match decide(&facts) {
