@@ -315,9 +315,6 @@ def test_an_upgrade_from_the_last_release(lab):
         install_by_hand(host, released)
     site.run("./start")
     site.put("old")
-    with site.writing(*site.hosts):
-        # The members need one restart to read the revocation list for peers.
-        expect("ETCD_PEER_CRL_FILE", site.run("kelson cluster apply . --yes"))
     assert "Restart" not in site.run("kelson cluster apply . --yes")
     expect("kelson cluster", site.run("cat push"))
     site.fails("kelson cluster upgrade . --yes --binary /bin/true", "is not a build of Kelson")

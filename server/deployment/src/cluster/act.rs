@@ -21,7 +21,7 @@ use super::reboot;
 use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
-use super::world::{Goal, HostState, Intent, Role, RunState, Step, World, version_numbers};
+use super::world::{Goal, HostState, Intent, Role, RunState, Step, World};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, CLUSTER_STATE};
 use crate::setup::secrets::new_token;
@@ -497,8 +497,8 @@ impl Cluster {
         let settings = overrides
             .iter()
             .try_fold(own_settings, |text, (name, value)| environment::with_setting(&text, name, value))?;
-        let release = self.sites[machine].on_machine(|remote, member| remote.force(member, &settings))?;
-        lines.push(describe_revision(&name, &release, keeps_revision));
+        self.sites[machine].on_machine(|remote, member| remote.force(member, &settings))?;
+        lines.push(describe_revision(&name, keeps_revision));
         let now = self.now();
         self.sites[machine].note_start(now);
         Ok(lines)
@@ -526,32 +526,16 @@ impl Cluster {
     }
 }
 
-/// Says what becomes of the revision once the member `name`, which runs `release`, is forced.
-fn describe_revision(name: &str, release: &str, keeps_revision: bool) -> String {
+/// Says what becomes of the revision once the member `name` is forced.
+fn describe_revision(name: &str, keeps_revision: bool) -> String {
     if keeps_revision {
         "The cluster keeps its revision and its history. If clients have seen writes that its disks lack, restart those that \
          cache revisions, such as kube-apiserver."
             .to_owned()
-    } else if version_numbers(release) < vec![0, 11] {
-        format!(
-            "{name} runs Kelson {release}, which uses the revisions of lost writes again. RESTART the clients that cache \
-             revisions, such as kube-apiserver."
-        )
     } else {
         format!(
             "{name} raises the revision and compacts there, so that clients list again, unless it was the only voter. It keeps \
              the history as member/before-raise-*.db, or logs that there is no room."
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_release_that_raises_the_revision_is_said_to() {
-        assert!(describe_revision("m1", "0.11.0", false).contains("raises the revision"));
-        assert!(describe_revision("m1", "0.10.0", false).contains("RESTART the clients"));
     }
 }

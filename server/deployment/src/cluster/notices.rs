@@ -33,7 +33,7 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     let sites: Vec<_> = reachable_sites.map(|(site, _)| site).collect();
     let mut lines = clients_after_restart(&sites, forecast);
     lines.extend(undelivered(&sites, &world.directory));
-    lines.extend(revocations_beyond_scope(&sites, &world.directory));
+    lines.extend(revocations_beyond_scope(&sites));
     lines.extend(revocations_on_skipped_members(world));
     lines.extend(lost_revocation(&sites, &world.directory));
     lines.extend(after_forced_start(&sites, forecast));
@@ -131,25 +131,17 @@ fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
 }
 
 /// Returns a line if running members get revocations from a command whose scope does not include them.
-fn revocations_beyond_scope(sites: &[&Site], quoted_path: &str) -> Option<String> {
+fn revocations_beyond_scope(sites: &[&Site]) -> Option<String> {
     let gets_revocations = |site: &&&Site| {
         site.intent.is_managed()
             && site.facts.is_running
             && !site.final_scope().has_file(&site.wanted, revocation::FILE)
             && site.member.log().client_not_revoked_in(&site.facts.trust_log).is_some()
     };
-    let recipients: Vec<_> = sites.iter().filter(gets_revocations).collect();
-    let names: Vec<_> = recipients.iter().map(|site| site.member.name.as_str()).collect();
-    let caveat = match recipients.iter().all(|site| site.closes_revoked_clients()) {
-        true => String::new(),
-        false => format!(
-            " On a release before 0.11.0, a revoked client keeps its open connections until the member \
-             restarts, for example during 'kelson cluster apply {quoted_path}'."
-        ),
-    };
+    let names: Vec<_> = sites.iter().filter(gets_revocations).map(|site| site.member.name.as_str()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "Every command deploys the cluster directory's revocations, which are missing on {}.{caveat}",
+            "Every command deploys the cluster directory's revocations, which are missing on {}.",
             names.join(", ")
         )
     })

@@ -8,16 +8,12 @@ use std::collections::BTreeSet;
 use super::act::Cluster;
 use super::desired::Scope;
 use super::observe::Site;
-use super::world::{Entry, Intent, version_numbers};
+use super::world::{Entry, Intent};
 use crate::setup::certificate::Certificate;
 use crate::setup::directory::Directory;
 use crate::setup::environment::{self, PEER_URLS};
 use crate::setup::{members, peer_list, settings};
 use kelson_member::base::escape::hex;
-
-/// The first release that tells a member with a revoked certificate of its removal. Two members that do not
-/// learn of it could form a second cluster.
-const TELLS_REVOKED_MEMBERS: [u64; 2] = [0, 11];
 
 /// Plans to give the cluster directory the revocations that the machines have. `installs` adds the list to a
 /// cluster that has none, which takes a restart.
@@ -107,10 +103,6 @@ pub(super) fn warnings(cluster: &Cluster, directory: &Directory) -> Vec<String> 
 /// Returns what the operator must do before a revocation can work, as a sentence.
 fn obstacle(cluster: &Cluster, directory: &Directory) -> Option<String> {
     let apply = format!("'kelson cluster apply {}'", cluster.layout.quoted_path);
-    let is_older = |site: &Site| {
-        site.running_version()
-            .is_some_and(|version| version_numbers(&version)[..] < TELLS_REVOKED_MEMBERS[..])
-    };
     let (variable, path) = peer_list::SETTING;
     let lacks_list = |site: &Site| {
         let settings = site.facts.environment.as_ref().filter(|_| site.was_installed);
@@ -120,8 +112,6 @@ fn obstacle(cluster: &Cluster, directory: &Directory) -> Option<String> {
         Some(format!(
             "To revoke it, run {apply} in a copy of the cluster directory that has peer-ca.key, and that has this change."
         ))
-    } else if staying(cluster).any(is_older) {
-        Some(format!("To revoke it, upgrade all members to this release, and run {apply}."))
     } else {
         staying(cluster)
             .any(lacks_list)

@@ -223,11 +223,6 @@ pub(super) enum ApiServer {
     Down,
 }
 
-/// Whether the image of the release `version` reads a `kelson.env`.
-pub(super) fn reads_pod_settings(version: &str) -> bool {
-    version_numbers(version) >= vec![0, 11]
-}
-
 /// Returns the leading numbers of a release such as `0.11.0`, which order the releases.
 pub(super) fn version_numbers(version: &str) -> Vec<u64> {
     version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
@@ -249,14 +244,6 @@ pub(super) struct View {
     /// Whether its files were deleted under it, so that its process may hold the last copy of the data.
     pub has_missing_files: bool,
     pub members: Vec<Entry>,
-}
-
-impl View {
-    /// Whether the member closes the open connections of a client that it finds on its revocation list.
-    /// Releases before 0.11.0 do that only by a restart.
-    pub(super) fn closes_revoked_clients(&self) -> bool {
-        version_numbers(&self.version) >= vec![0, 11]
-    }
 }
 
 /// One entry of a member list.

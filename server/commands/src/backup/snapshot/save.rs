@@ -109,7 +109,7 @@ fn check_freshness(client: &Blocking) -> anyhow::Result<()> {
         Err(status) if [Code::PermissionDenied, Code::InvalidArgument].contains(&status.code()) => Ok(()),
         Err(status) if status.message().contains("not supported for learner") => {
             say(
-                "warning: the member is a learner. Unless it runs Kelson 0.11.0 or later, its snapshot may lack acknowledged writes\n",
+                "warning: the member is a learner. If it runs etcd, its snapshot may lack acknowledged writes\n",
             );
             Ok(())
         }

@@ -4,21 +4,13 @@
 use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old, skips_a_release};
 
 use super::situation::Situation;
-use crate::cluster::world::{THE_BINARY, reads_pod_settings, version_numbers};
+use crate::cluster::world::{THE_BINARY, World, version_numbers};
 
 /// Returns why the releases rule the run out, if they do.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     let world = situation.world;
-    if let Some(refusal) = world.has_static_pods.then(|| unsuitable_image(situation)).flatten() {
-        return Some(refusal);
-    }
-    // A recovery keeps the hosts' binaries, and could not tell whether its members are healthy.
     if situation.goal.recovery.is_some() {
-        let (name, version) = world.running_versions.iter().find(|(_, version)| is_too_old(version))?;
-        return Some(format!(
-            "{name} runs Kelson {version}, but the commands of {KELSON_VERSION} manage only {PREVIOUS_RELEASE} and later. Run \
-             the command with the binary of {version} itself"
-        ));
+        return recovery_refusal(world);
     }
     let installs = world.hosts().any(|host| host.outdated.iter().any(|item| item == THE_BINARY));
     let binary = world.binary_version.as_deref().filter(|_| installs);
@@ -48,23 +40,20 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     })
 }
 
-/// Refuses an image that would ignore its settings, or that may not open the data which this release
-/// restores.
-fn unsuitable_image(situation: &Situation<'_>) -> Option<String> {
+/// Refuses a recovery, which keeps the hosts' binaries and images, of members that are too old for it.
+fn recovery_refusal(world: &World) -> Option<String> {
     let series = |version: &str| version_numbers(version).into_iter().take(2).collect::<Vec<_>>();
-    situation.world.running_versions.iter().find_map(|(name, version)| {
-        if !reads_pod_settings(version) {
-            Some(format!(
-                "{name} runs Kelson {version}, whose image cannot be managed with this command. First upgrade it with \
-                 kubeadm; see docs/kubernetes.md#upgrade-with-kubeadm"
-            ))
-        } else if situation.goal.recovery.is_some() && series(version) < series(KELSON_VERSION) {
-            Some(format!(
-                "{name} runs Kelson {version}, which may not open the files of {KELSON_VERSION}. Run the command with the \
-                 binary of {version} itself"
-            ))
+    world.running_versions.iter().find_map(|(name, version)| {
+        let cause = if is_too_old(version) {
+            format!("but the commands of {KELSON_VERSION} manage only {PREVIOUS_RELEASE} and later")
+        } else if world.has_static_pods && series(version) < series(KELSON_VERSION) {
+            // On kubeadm's nodes, a copy of this program restores the data.
+            format!("which may not open the files of {KELSON_VERSION}")
         } else {
-            None
-        }
+            return None;
+        };
+        Some(format!(
+            "{name} runs Kelson {version}, {cause}. Run the command with the binary of {version} itself"
+        ))
     })
 }

@@ -21,7 +21,7 @@ use crate::setup::environment::CLUSTER_STATE;
 use crate::setup::rotation::Stage;
 use crate::setup::settings::CONFIG_DIRECTORY;
 use crate::setup::trust_log::{self, Change, Log};
-use crate::setup::{data_keys, peer_list, revocation, static_pod};
+use crate::setup::{data_keys, peer_list, static_pod};
 use kelson_member::config::flags;
 
 /// The variables that matter only for a member's first start on its data, so that changing them needs no
@@ -53,9 +53,6 @@ pub(super) struct Differences<'a> {
     pub member: &'a DesiredMember,
     pub facts: &'a Facts,
     pub running_key: &'a RunningKey,
-    /// Whether the running member is known to close the connections of a revoked client. Otherwise a new
-    /// revocation list needs a restart.
-    pub closes_revoked_clients: bool,
     pub binary: BinaryState,
     /// What the command delivers. It restarts a member for nothing else.
     pub scope: Scope,
@@ -121,7 +118,7 @@ impl Differences<'_> {
             reasons.push(ANOTHER_BINARY.to_owned());
         }
         reasons.extend(
-            self.changed_files().into_iter().map(|(path, _)| path).filter(|path| self.is_restarted_for(path)),
+            self.changed_files().into_iter().map(|(path, _)| path).filter(|path| self.is_read_at_start(path)),
         );
         reasons
     }
@@ -153,9 +150,7 @@ impl Differences<'_> {
             .collect();
         let changes_file = files.iter().any(|(path, _)| self.is_read_at_start(path));
         let has_binary = self.binary != BinaryState::Installed;
-        let restarts_for_file = files.iter().any(|(path, _)| self.is_restarted_for(path));
-        let can_fail =
-            has_binary || self.lags_behind_first_key() || restarts_for_file || !variables.is_empty();
+        let can_fail = has_binary || self.lags_behind_first_key() || changes_file || !variables.is_empty();
         // After a variable such as `HTTPS_PROXY` is deleted from `kelson.env`, a later run would assume that
         // the running process got it from systemd, and would skip the restart. So the delivery marks the
         // process as stale.
@@ -313,19 +308,10 @@ impl Differences<'_> {
         self.member.key_file.as_ref().map(|path| &self.member.files[path][..])
     }
 
-    /// Whether this command restarts the member for a change of the file at `path`. Revocations from beyond
-    /// the scope take effect for new connections, and leave the restart to `apply`.
-    fn is_restarted_for(&self, path: &str) -> bool {
-        self.is_read_at_start(path) && (path != revocation::FILE || self.scope.has_file(self.member, path))
-    }
-
     /// Whether a setting names the file at `path`, and a change of that file needs a restart.
     fn is_read_at_start(&self, path: &str) -> bool {
         let absolute_path = format!("{CONFIG_DIRECTORY}/{path}");
-        let is_reloaded = |name: &str| {
-            RELOADED_SUFFIXES.iter().any(|end| name.ends_with(end))
-                && (self.closes_revoked_clients || !name.ends_with("CLIENT_CRL_FILE"))
-        };
+        let is_reloaded = |name: &str| RELOADED_SUFFIXES.iter().any(|end| name.ends_with(end));
         let mut settings = self.member.variables.iter().chain(&self.member.flattened);
         settings.any(|(name, value)| value.contains(&absolute_path) && !is_reloaded(name))
     }

@@ -456,17 +456,11 @@ impl<R: ReadsFacts> Site<R> {
         });
     }
 
-    /// Whether the running member is known to close the connections of a revoked client.
-    pub(crate) fn closes_revoked_clients(&self) -> bool {
-        (self.health.view.as_ref()).is_some_and(|view| view.closes_revoked_clients())
-    }
-
     fn differences(&self) -> Differences<'_> {
         Differences {
             member: &self.member,
             facts: &self.facts,
             running_key: &self.health.key,
-            closes_revoked_clients: self.closes_revoked_clients(),
             binary: self.binary,
             scope: self.scope,
         }

@@ -413,12 +413,9 @@ impl Remote {
         log_end_in(&summary).with_context(|| format!("'kelson wal-dump' printed no log position: {summary}"))
     }
 
-    /// Starts the member once with `settings` in place of its `kelson.env`. Returns the release of its
-    /// binary.
-    pub(crate) fn force(&mut self, member: &DesiredMember, settings: &str) -> anyhow::Result<String> {
-        let lines = self.change(member, &call("force", [&*STANDARD.encode(settings)]))?;
-        let release = lines.iter().find_map(|line| line.strip_prefix("Kelson Version: "));
-        Ok(release.unwrap_or_default().to_owned())
+    /// Starts the member once with `settings` in place of its `kelson.env`.
+    pub(crate) fn force(&mut self, member: &DesiredMember, settings: &str) -> anyhow::Result<()> {
+        self.change(member, &call("force", [&*STANDARD.encode(settings)])).map(drop)
     }
 
     /// Runs `kelson snapshot restore` with `flags` on the snapshot at `path`, and returns what that prints.

@@ -170,7 +170,6 @@ check_bucket() { # URL [VARIABLE BASE64]...
   done
   # shellcheck disable=SC2086  # COPIES has several words
   CAUSE=$(with_settings env $COPIES timeout 40 "$BINARY" archive check "$URL" 2>&1 < /dev/null) || STATUS=$?
-  # A release before 0.11.0 lacks the command, and exits with 2.
   case $STATUS in
     1) printf '%s\n' "${CAUSE#kelson archive check: }" | tail -n 1 ;;
     124) echo "$URL has not responded within 40 s" ;;
@@ -370,5 +369,4 @@ force() { # BASE64
   mv -f "$CONFIG/.unforced" "$CONFIG/kelson.env"
   trap - EXIT
   start_at_boot
-  "$BINARY" --version
 }

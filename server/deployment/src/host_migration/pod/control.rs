@@ -26,7 +26,7 @@ use kelson_member::api::client::{Access, Dialer};
 use kelson_member::base::runtime::Runtime;
 use kelson_member::config::urls::Url;
 
-/// How long a new process may take to read its settings. An image before 0.11.0 never does.
+/// How long a new process may take to read its settings.
 const LAUNCH_TIME: Duration = Duration::from_secs(3);
 /// Time limit of kube-apiserver's readiness check, which can hang while it has no store.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

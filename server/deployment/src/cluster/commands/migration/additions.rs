@@ -16,7 +16,7 @@ use crate::cluster::migration::fleet::Fleet;
 use crate::cluster::notices;
 use crate::cluster::observe::{Probation, reverting_flag};
 use crate::cluster::remote::pause;
-use crate::cluster::world::{Backups, reads_pod_settings};
+use crate::cluster::world::Backups;
 use crate::host_migration::protocol::Readiness;
 use crate::setup::archive::Archive;
 use crate::setup::backup_key::ARCHIVE_KEY;
@@ -27,6 +27,7 @@ use crate::setup::trust_log::{self, Change};
 use crate::setup::{environment, static_pod, syntax_error};
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::output::CommandError;
+use kelson_member::base::version::{PREVIOUS_RELEASE, is_too_old};
 
 /// How long the members may take to show that their backups work.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(60);
@@ -138,9 +139,9 @@ impl Additions {
             {
                 let (name, member) = (&site.wanted.name, &site.wanted);
                 if let Ok(report) = &report {
-                    if member.is_static_pod() && !reads_pod_settings(&report.version) {
+                    if is_too_old(&report.version) {
                         bail!(
-                            "the image of {name} has Kelson {}, which ignores --set and --archive-url",
+                            "{name} runs Kelson {}, but --set and --archive-url need {PREVIOUS_RELEASE} or later",
                             report.version
                         );
                     }

@@ -205,8 +205,7 @@ fn check_without_reports(expired: &str, is_forced: bool) -> anyhow::Result<Vec<S
 }
 
 /// Returns what the run asks for at `stage`. The last stage restarts all members, because a member that
-/// cannot load its new bundle keeps the old CAs, and one before release 0.11.0 keeps the connections of the
-/// old keys.
+/// cannot load its new bundle keeps the old CAs.
 fn goal(stage: Stage) -> Goal {
     Goal {
         restarts: match stage {

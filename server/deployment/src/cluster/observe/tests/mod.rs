@@ -71,7 +71,6 @@ fn differences<'a>(member: &'a DesiredMember, facts: &'a Facts) -> Differences<'
         member,
         facts,
         running_key: &RunningKey::Unreported,
-        closes_revoked_clients: false,
         binary: BinaryState::Installed,
         scope: Scope::Everything,
     }
@@ -526,24 +525,16 @@ fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
 }
 
 #[test]
-fn a_revocation_restarts_only_a_member_that_would_keep_the_clients_connections() {
+fn a_revocation_restarts_no_member() {
     let scratch = new_directory();
     run_certs(scratch.path(), "client app");
     let facts = running(&read_member(scratch.path()).unwrap());
     run_certs(scratch.path(), "revoke app");
     let member = read_member(scratch.path()).unwrap();
-    for (version, restarts) in
-        [("0.9.0", true), ("0.10.0", true), ("", true), ("0.11.0", false), ("1.0.0", false)]
-    {
-        let view = crate::cluster::world::View { version: version.to_owned(), ..Default::default() };
-        let differences = Differences {
-            closes_revoked_clients: view.closes_revoked_clients(),
-            ..differences(&member, &facts)
-        };
-        assert!(differences.outdated().iter().any(|path| path == revocation::FILE));
-        assert_eq!(!differences.restart_reasons().is_empty(), restarts, "{version}");
-        assert_eq!(differences.delivery().marks_stale, restarts, "{version}");
-    }
+    let differences = differences(&member, &facts);
+    assert!(differences.outdated().iter().any(|path| path == revocation::FILE));
+    assert_eq!(differences.restart_reasons(), [""; 0]);
+    assert!(!differences.delivery().marks_stale);
 }
 
 #[test]
