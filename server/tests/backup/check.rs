@@ -108,3 +108,19 @@ async fn v2_keys_are_reported_for_any_version_that_has_them() {
     member.ready().await;
     assert_eq!(member.log().contains("v2 store has keys"), has_v2);
 }
+
+#[tokio::test]
+async fn a_demand_for_certificates_on_an_open_port_is_reported_and_stops_the_start() {
+    let scratch = tempfile::tempdir().unwrap();
+    let flags = ["--client-cert-auth", "--peer-client-cert-auth"];
+    let [mut open] = cluster(scratch.path(), "open");
+    (open.client_url, open.peer_url) = ("http://192.0.2.1:2379".into(), "http://192.0.2.1:2380".into());
+    for flag in flags {
+        let refusal = format!("{flag} has no effect without TLS");
+        let (code, report) = check(&open, flag);
+        assert!(code == Some(1) && report.contains(&format!("flags: {refusal}")), "{report}");
+        open.start(&kelson(), &[flag]);
+        assert!(!open.ended().await.success() && open.log().contains(&refusal), "{}", open.log());
+    }
+    start_all(&mut cluster::<1>(scratch.path(), "loopback"), &kelson(), &flags).await;
+}

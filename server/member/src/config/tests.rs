@@ -703,6 +703,41 @@ fn harmless_settings_are_logged_instead_of_refused() {
 }
 
 #[test]
+fn certificates_are_not_demanded_on_plaintext_listeners_that_other_hosts_can_reach() {
+    for (side, prefix) in [("client", ""), ("peer", "peer-")] {
+        let flag = format!("--{prefix}client-cert-auth");
+        let line = |urls: &str| {
+            format!(
+                "--advertise-client-urls=http://a:1 --listen-{side}-urls={urls} --{prefix}cert-file=c --{prefix}key-file=k \
+                 --{prefix}trusted-ca-file=ca"
+            )
+        };
+        for urls in
+            ["http://10.0.0.1:1", "http://0.0.0.0:1", "http://[::]:1", "http://127.0.0.1:1,http://10.0.0.1:1"]
+        {
+            let refusal = refused(&format!("{} {flag}", line(urls)));
+            assert!(refusal.starts_with(&format!("{flag} has no effect without TLS")), "{refusal}");
+            loaded(&line(urls));
+        }
+        for urls in [
+            "http://10.0.0.1:1,https://10.0.0.1:2",
+            "http://127.0.0.2:1,http://localhost:1,http://[::1]:1,http://[::ffff:127.0.0.1]:2",
+            "unix://socket:1",
+        ] {
+            loaded(&format!("{} {flag}", line(urls)));
+        }
+    }
+    let line = "--client-cert-auth --auto-tls --advertise-client-urls=http://a:1";
+    for open in [
+        "--listen-client-http-urls=http://10.0.0.1:1",
+        "--listen-client-urls=http://10.0.0.1:1 --listen-metrics-urls=https://10.0.0.1:2",
+    ] {
+        assert!(refused(&format!("{line} {open}")).contains("http://10.0.0.1:1"), "{open}");
+    }
+    loaded(&format!("{line} --listen-metrics-urls=http://10.0.0.1:1 --listen-peer-urls=http://10.0.0.1:2"));
+}
+
+#[test]
 fn zero_stands_for_the_default_where_it_does_in_etcd() {
     let flags = "--max-concurrent-streams=0 --warning-unary-request-duration=0 --self-signed-cert-validity=0";
     let config = loaded(flags).0;

@@ -133,25 +133,12 @@ impl Security {
             policy: policy(values, notes)?,
             self_signed_years: values.uint("self-signed-cert-validity").max(1),
         };
-        let client_urls = ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
-        for (settings, flag, prefix, listeners) in [
-            (&security.client, "client-cert-auth", "", &client_urls[..]),
-            (&security.peer, "peer-client-cert-auth", "peer-", &["listen-peer-urls"]),
-        ] {
-            if !values.bool(flag) || settings.trusted_ca_file.is_some() {
-                continue;
-            }
-            let has_tls = listeners.iter().any(|flag| values.urls(flag).iter().any(Url::is_tls));
-            if has_tls && !settings.self_signed {
-                return Err(format!(
-                    "--{flag} needs --{prefix}trusted-ca-file: the system's root CAs would admit anyone with a \
-                     public certificate"
-                ));
-            }
-            notes.push(Note::WithoutEffect {
-                setting: format!("--{flag}"),
-                reason: "certificates are required only on TLS listeners that have a CA bundle",
-            });
+        if values.bool("client-cert-auth") {
+            let data = [values.urls("listen-client-urls"), values.urls("listen-client-http-urls")].concat();
+            check_cert_auth(&security.client, "", &data, &values.urls("listen-metrics-urls"), notes)?;
+        }
+        if values.bool("peer-client-cert-auth") {
+            check_cert_auth(&security.peer, "peer-", &values.urls("listen-peer-urls"), &[], notes)?;
         }
         Ok(security)
     }
@@ -188,6 +175,45 @@ impl Security {
         }
         Ok(())
     }
+}
+
+/// Checks that `--client-cert-auth` can keep strangers out, or with the `prefix` `peer-` its counterpart.
+/// `data` are the listeners that serve the data, and `metrics` those that only share their TLS settings.
+///
+/// A plaintext listener beside a TLS listener is taken to be deliberate. So is one that only this host can
+/// reach.
+fn check_cert_auth(
+    settings: &TlsSettings,
+    prefix: &str,
+    data: &[Url],
+    metrics: &[Url],
+    notes: &mut Vec<Note>,
+) -> Result<(), String> {
+    let flag = format!("--{prefix}client-cert-auth");
+    let is_exposed = |url: &&Url| {
+        url.is_tcp() && url.bind_address().is_ok_and(|address| !address.ip().to_canonical().is_loopback())
+    };
+    if !data.iter().any(Url::is_tls)
+        && let Some(url) = data.iter().find(is_exposed)
+    {
+        return Err(format!(
+            "{flag} has no effect without TLS, so anyone who can reach {url} would be admitted without a certificate. \
+             Listen on https, or remove that flag if the port is meant to be open"
+        ));
+    }
+    if settings.trusted_ca_file.is_some() {
+        return Ok(());
+    }
+    if data.iter().chain(metrics).any(Url::is_tls) && !settings.self_signed {
+        return Err(format!(
+            "{flag} needs --{prefix}trusted-ca-file: the system's root CAs would admit anyone with a public certificate"
+        ));
+    }
+    notes.push(Note::WithoutEffect {
+        setting: flag,
+        reason: "certificates are required only on TLS listeners that have a CA bundle",
+    });
+    Ok(())
 }
 
 /// Given files win over self-made ones.

@@ -105,6 +105,17 @@ mod tests {
     }
 
     #[test]
+    fn a_demand_for_certificates_without_tls_is_reported_for_each_side() {
+        let line = "--listen-client-urls=http://10.0.0.1:2379 --advertise-client-urls=http://10.0.0.1:2379 \
+                    --listen-peer-urls=http://10.0.0.1:2380 --peer-client-cert-auth --client-cert-auth";
+        let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let (config, mistakes) = check(&arguments, &[]);
+        let flags: Vec<_> = mistakes.iter().filter_map(|mistake| mistake.split(' ').next()).collect();
+        assert_eq!(flags, ["--client-cert-auth", "--peer-client-cert-auth"]);
+        assert_eq!(config.unwrap().listen.peer[0].as_str(), "http://10.0.0.1:2380");
+    }
+
+    #[test]
     fn an_unreadable_file_leaves_no_settings() {
         let (config, mistakes) = check(&["--config-file=/no/such/file".to_owned()], &[]);
         assert!(config.is_none() && mistakes.len() == 1, "{mistakes:?}");
