@@ -4,8 +4,8 @@ import pytest
 
 from e2e.cluster.steps import APPLY, accepts, suggested_command
 from e2e.lab.hosts import Host, require_on_hosts
-from e2e.lab.site import Site, expect
-from e2e.lab.tools import require
+from e2e.lab.site import Site, expect, install_by_hand
+from e2e.lab.tools import released_kelson, require
 
 GIT = "git -c user.name=operator -c user.email=operator@example.com"
 
@@ -130,6 +130,37 @@ def test_a_restore_brings_back_no_deleted_user_unasked(lab):
     site.run("kelson user delete app")
     site.refuses("kelson cluster restore . ~/backup.db --yes", "the deleted user app returns")
     site.run("kelson cluster restore . ~/backup.db --yes --allow-weaker-auth; kelson user get app")
+
+
+def check_that_a_restore_keeps_the_newest_password(site: Site) -> None:
+    """m1 misses the last change of the password, and the data of m2 is unreadable."""
+    m1, m2, _ = site.hosts
+    site.run(f"""{APPLY}; kelson certs client . guest; kelson user add root --no-password; kelson user grant-role root root
+        kelson user add app:leaked; kelson user grant-role app root; kelson auth enable; kelson snapshot save ~/backup.db
+        echo second | kelson user passwd app --interactive=false --endpoints https://{m1.address}:2379""")
+    m1.run("systemctl stop kelson")
+    site.run(f"echo present | kelson user passwd app --interactive=false --endpoints https://{site.hosts[2].address}:2379")
+    m2.run("systemctl stop kelson; echo corrupt > /var/lib/kelson/member/snap/db")
+    output = site.run("kelson cluster restore . ~/backup.db --yes; test ! -e unfinished.db")
+    expect("cannot read the present passwords on m2", output)
+    expect("keep their present passwords", output)
+    for host in site.hosts:
+        get = f"kelson get key --endpoints https://{host.address}:2379 --cert guest.crt --key guest.key --user app"
+        site.run(f"{get}:present")
+        site.fails(f"{get}:leaked", "authentication failed")
+
+
+@pytest.mark.release
+def test_a_restore_keeps_the_newest_password(lab):
+    check_that_a_restore_keeps_the_newest_password(Site(lab, 3, 3))
+
+
+@pytest.mark.long
+def test_a_restore_keeps_the_newest_password_on_hosts_of_the_last_release(lab):
+    site = Site(lab, 3, 3, flags="")
+    for host in site.hosts:
+        install_by_hand(host, released_kelson())
+    check_that_a_restore_keeps_the_newest_password(site)
 
 
 @pytest.mark.release

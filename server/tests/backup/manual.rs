@@ -144,6 +144,8 @@ async fn back_up_and_restore() {
     assert!(exported.contains(&format!("revision {seen}")) && !exported.contains("warning"));
     let kept = runbook.run("Export from a renamed directory 1", &members);
     assert!(kept.matches("exported revision").count() == 3 && !kept.contains("warning"));
+    runbook.choose_revision(&members).await;
+    runbook.run("Users and passwords 1", &members[..1]);
     runbook.page.assert_all_used();
 }
 

@@ -25,6 +25,7 @@ pub mod member;
 mod namesakes;
 mod objects;
 mod owners;
+mod passwords;
 mod plaintext;
 mod put_back;
 mod replace;

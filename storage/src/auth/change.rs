@@ -26,6 +26,27 @@ impl Auth {
         Ok(next)
     }
 
+    /// Returns the names of the users whom `other` has too, but with another password or without one.
+    pub fn users_with_other_password<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
+        let differs =
+            |(name, user): &(&str, &User)| other.user(name).is_some_and(|own| own.hash != user.hash);
+        self.users.iter().filter(differs).map(|(name, _)| name)
+    }
+
+    /// Returns this state, in which each user whom `later` has too gets the password from there. The auth
+    /// revision rises to that of `later`, so that a JWT which was issued for a former password stays void.
+    #[must_use]
+    pub fn with_passwords_of(&self, later: &Self) -> Self {
+        let mut next = self.editable();
+        next.grants = Arc::default();
+        next.revision = self.revision.max(later.revision);
+        for (name, user) in self.users.iter() {
+            let hash = later.user(name).unwrap_or(user).hash.clone();
+            next.users.set(name.to_owned(), User { hash, valid_from: next.revision, ..user.clone() });
+        }
+        next
+    }
+
     /// Returns this state without the key of simple tokens.
     pub(crate) fn without_token_key(&self) -> Self {
         let mut next = self.editable();

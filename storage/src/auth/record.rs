@@ -157,8 +157,13 @@ impl Auth {
         self.is_empty() && self.revision == FIRST_REVISION
     }
 
-    /// Reads what [`Auth::encoded`] returned.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+    /// Returns the stored form without the key of simple tokens, for use outside of the member.
+    pub fn export(&self) -> Bytes {
+        self.without_token_key().encoded().clone()
+    }
+
+    /// Reads the stored form; `None` if it is invalid.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         Self::from_record(AuthRecord::decode(bytes).ok()?)
     }
 

@@ -11,6 +11,7 @@ use super::schema;
 use super::seed::Seed;
 use crate::archive::AlarmRecord;
 use crate::auth::Auth;
+use crate::auth::record::AuthRecord;
 use crate::bbolt::Writer;
 use crate::revision::Revision;
 
@@ -37,21 +38,31 @@ pub(super) fn write_first(
     }
     writer.end_bucket(schema::ALARM)?;
     let record = auth.to_record();
-    if record.enabled {
-        writer.put(schema::AUTH_ENABLED, &[1])?;
-    }
-    writer.put(schema::AUTH_REVISION, &record.revision.to_be_bytes())?;
-    writer.end_bucket(schema::AUTH)?;
+    write_auth_state(writer, &record)?;
     for role in &record.roles {
         writer.put(role.name.as_bytes(), &role.encode_to_vec())?;
     }
     writer.end_bucket(schema::AUTH_ROLES)?;
+    write_users(writer, &record)?;
+    // `cluster` has no version, because an older etcd panics on a newer one.
+    writer.end_bucket(schema::CLUSTER)
+}
+
+/// Writes the bucket `auth`.
+pub(super) fn write_auth_state(writer: &mut Writer<impl Write>, record: &AuthRecord) -> io::Result<()> {
+    if record.enabled {
+        writer.put(schema::AUTH_ENABLED, &[1])?;
+    }
+    writer.put(schema::AUTH_REVISION, &record.revision.to_be_bytes())?;
+    writer.end_bucket(schema::AUTH)
+}
+
+/// Writes the bucket `authUsers`.
+pub(super) fn write_users(writer: &mut Writer<impl Write>, record: &AuthRecord) -> io::Result<()> {
     for user in &record.users {
         writer.put(user.name.as_bytes(), &user.encode_to_vec())?;
     }
-    writer.end_bucket(schema::AUTH_USERS)?;
-    // `cluster` has no version, because an older etcd panics on a newer one.
-    writer.end_bucket(schema::CLUSTER)
+    writer.end_bucket(schema::AUTH_USERS)
 }
 
 /// Writes the bucket `lease` without checkpoints. `leases` has the granted TTL of each, by its id as bbolt

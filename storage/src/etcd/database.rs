@@ -118,6 +118,12 @@ impl Database {
         &self.header
     }
 
+    /// Gives the users in the header their passwords in `later`, as [`Auth::with_passwords_of`] does. An
+    /// import and a [copy](super::write_copy) have those passwords. The file is not changed.
+    pub fn take_passwords(&mut self, later: &Auth) {
+        self.header.auth = self.header.auth.with_passwords_of(later);
+    }
+
     /// The size of the database in bytes, without the digest and any preallocated space.
     pub fn bytes(&self) -> u64 {
         self.reader.bytes()

@@ -6,6 +6,7 @@
 //! | `export` | [`Export`]: a checkpoint as a snapshot |
 //! | `import` | [`import()`]: a checkpoint from a snapshot or a database |
 //! | `merge` | [`Merge`]: a snapshot from an earlier one and the archive's records |
+//! | `copy` | [`write_copy`]: a snapshot from another one, with other passwords |
 //! | `seed` | [`Seed`]: the database, the `.snap` file and the WAL of a new etcd member |
 //! | `origin` | [`Origin`]: the position, history and members that Kelson adds to a snapshot |
 //! | `content` | [`content_digest`]: a digest of the data alone |
@@ -20,6 +21,7 @@
 
 mod buckets;
 mod content;
+mod copy;
 mod database;
 mod export;
 mod import;
@@ -35,6 +37,7 @@ pub mod wal;
 
 pub use crate::store::start::{Import, Rewrite};
 pub use content::content_digest;
+pub use copy::write_copy;
 pub use database::{Change, Changes, Database, Header};
 pub use export::{DIGEST_BYTES, Export, ExportError, MeasuredExport};
 pub use import::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, import, import_snapshot};

@@ -17,16 +17,16 @@ use super::desired::binary::Binary;
 use super::desired::record::Record;
 use super::desired::{Credentials, DesiredMember, Layout, Scope};
 use super::observe::{self, Context, FORCE, Site};
-use super::reboot;
 use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
 use super::world::{Goal, HostState, Intent, Role, RunState, Step, World};
+use super::{passwords, reboot};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, CLUSTER_STATE};
 use crate::setup::secrets::new_token;
 use crate::setup::trust_log::{Change, Log};
-use kelson_commands::common::output::say;
+use kelson_commands::common::output::{print, say};
 use kelson_member::api::client::{Client, ServerHosts};
 use kelson_member::base::key_text::printable;
 use kelson_member::frontend::status_page::report::Report;
@@ -55,6 +55,8 @@ pub(super) struct Cluster {
     pub has_unfinished_restore: bool,
     /// Whether a forced survivor keeps its revision, if the command line says so.
     pub keeps_revision: Option<bool>,
+    /// The `--allow-weaker-auth` of a restore.
+    pub allows_weaker_auth: bool,
     /// Sentences for the plan, one for each expired or missing certificate that this command issues again.
     pub repairs: Vec<String>,
     pub credentials: Credentials,
@@ -108,6 +110,7 @@ impl Cluster {
             record: None,
             has_unfinished_restore: false,
             keeps_revision: None,
+            allows_weaker_auth: false,
             repairs: Vec::new(),
             credentials,
             binary,
@@ -323,12 +326,14 @@ impl Cluster {
         run_state: &mut RunState,
     ) -> Result<Vec<String>, StepError> {
         // Before the step is recorded, which replaces the survivor of an interrupted run.
-        let keeps_revision =
-            (self.keeps_revision).unwrap_or_else(|| decide::has_read_majority(world, goal, run_state));
+        let keeps_revision = (self.keeps_revision).unwrap_or_else(|| {
+            self.new_revision().is_none() && decide::has_read_majority(world, goal, run_state)
+        });
         run_state.record_step(step);
         // Record the change before making it. After an interruption, the record makes other commands refuse
         // to start members on a mix of old and new data.
         if matches!(step, Step::Restore(_) | Step::SetAside(_)) && self.record.is_some() {
+            self.keep_passwords()?;
             self.update_record(|record| record.has_changed_data = true)?;
         }
         match *step {
@@ -446,6 +451,22 @@ impl Cluster {
         record.write(&self.root)
     }
 
+    /// Gives the snapshot of a restore the present passwords, unless an earlier step has done so. The caller
+    /// writes the record.
+    fn keep_passwords(&mut self) -> anyhow::Result<()> {
+        let restore = self.record.as_mut().and_then(|record| record.restore.as_mut());
+        let Some(restore) = restore.filter(|restore| restore.awaits_passwords) else {
+            return Ok(());
+        };
+        for line in
+            passwords::keep(restore, &mut self.sites, &self.binary, &self.root, self.allows_weaker_auth)?
+        {
+            print(&format!("    {}\n", printable(&line)))?;
+        }
+        restore.awaits_passwords = false;
+        Ok(())
+    }
+
     fn read_log(&mut self, machine: usize, run_state: &mut RunState) -> anyhow::Result<String> {
         let name = self.sites[machine].member.name.clone();
         let end = self.sites[machine].on_machine(Remote::log_end).map_err(|cause| {
@@ -453,6 +474,11 @@ impl Cluster {
         })?;
         run_state.log_ends.insert(machine, end);
         Ok(format!("The log ends at term {}, index {}.", end.term, end.index))
+    }
+
+    /// Returns the `--new-revision` of `recover`.
+    fn new_revision(&self) -> Option<u64> {
+        self.record.as_ref()?.new_revision
     }
 
     /// Starts the member of `machine` once with `--force-new-cluster`. Returns lines for the user.
@@ -481,7 +507,10 @@ impl Cluster {
         let mut overrides = vec![
             (FORCE, "true".to_owned()),
             ("ETCD_KEEP_REVISION", keep.to_owned()),
-            ("ETCD_NEW_REVISION", String::new()),
+            (
+                "ETCD_NEW_REVISION",
+                self.new_revision().map(|revision| revision.to_string()).unwrap_or_default(),
+            ),
         ];
         // Without a token, the only voter of a cluster would see no reason to raise its revision.
         if self.keeps_revision == Some(false) {
@@ -498,7 +527,7 @@ impl Cluster {
             .iter()
             .try_fold(own_settings, |text, (name, value)| environment::with_setting(&text, name, value))?;
         self.sites[machine].on_machine(|remote, member| remote.force(member, &settings))?;
-        lines.push(describe_revision(&name, keeps_revision));
+        lines.push(describe_revision(&name, keeps_revision, self.new_revision()));
         let now = self.now();
         self.sites[machine].note_start(now);
         Ok(lines)
@@ -527,14 +556,18 @@ impl Cluster {
 }
 
 /// Says what becomes of the revision once the member `name` is forced.
-fn describe_revision(name: &str, keeps_revision: bool) -> String {
+fn describe_revision(name: &str, keeps_revision: bool, new_revision: Option<u64>) -> String {
     if keeps_revision {
         "The cluster keeps its revision and its history. If clients have seen writes that its disks lack, restart those that \
          cache revisions, such as kube-apiserver."
             .to_owned()
     } else {
+        let (target, exception) = match new_revision {
+            Some(revision) => (format!(" to {revision}"), ""),
+            None => (String::new(), ", unless it was the only voter"),
+        };
         format!(
-            "{name} raises the revision and compacts there, so that clients list again, unless it was the only voter. It keeps \
+            "{name} raises the revision{target} and compacts there, so that clients list again{exception}. It keeps \
              the history as member/before-raise-*.db, or logs that there is no room."
         )
     }

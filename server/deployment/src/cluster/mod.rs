@@ -67,7 +67,7 @@
 //! | `run` | the confirmation, the locks and the loop |
 //! | `preflight`, `notices`, `ending` | the checks before the first step, the plan's warnings, and the end of a run |
 //! | `peer_access` | revokes the peer certificates of former members |
-//! | `act`, `reboot` | carries out one step |
+//! | `act`, `reboot`, `passwords` | carries out one step |
 //! | `plan`, `forecast` | predicts the steps, and shows them |
 //! | `decide` | chooses the next step, without I/O |
 //! | `deployments` | the record of what was deployed, which tells a new edit from an outdated copy |
@@ -86,6 +86,7 @@ mod forecast;
 mod migration;
 mod notices;
 mod observe;
+mod passwords;
 mod peer_access;
 mod plan;
 mod preflight;

@@ -273,10 +273,12 @@ impl Run {
         // The old snapshot is deleted before the record is written, and the new snapshot is stored last.
         // After an interruption, a record without a snapshot makes the restore start over. A record with the
         // wrong snapshot would be trusted.
-        if let Some(copy) = self.snapshot_copy.take() {
+        if let Some(mut copy) = self.snapshot_copy.take() {
             Record::delete_snapshot(&self.cluster.root)?;
             record.write(&self.cluster.root)?;
-            return Record::keep_snapshot(&self.cluster.root, copy).context("cannot keep the snapshot");
+            let kept =
+                Record::keep_snapshot(&self.cluster.root, |file| Ok(io::copy(&mut copy, file).map(drop)?));
+            return kept.map(drop).context("cannot keep the snapshot");
         }
         record.write(&self.cluster.root)
     }

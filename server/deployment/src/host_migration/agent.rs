@@ -13,6 +13,7 @@ use serde_json::{Value, to_value};
 use super::host::Host;
 use super::protocol::{Call, DATA, REPLY, Request};
 use super::{conversion, pod, system};
+use kelson_commands::backup::snapshot::read_users;
 use kelson_commands::common::output::say;
 use kelson_commands::migration::{check_adoption, leave};
 
@@ -21,16 +22,23 @@ const CALL_BYTES_MAX: u64 = 16 << 20;
 /// Bytes of a file in one line of the output.
 const LINE_BYTES: usize = 192 << 10;
 
-/// Carries out the operation on a static pod that `words` name, or else the call on standard input.
+/// Carries out the operation that `words` name, or else the call on standard input. `users` prints the users
+/// of a stopped member, and `pod` is followed by an operation on a static pod.
 pub fn main(words: &[String]) -> ExitCode {
-    let Some((_, words)) = words.split_first() else {
+    let Some((operation, words)) = words.split_first() else {
         return answer_call();
     };
     let print_line = |text: String| match text.is_empty() {
         true => Ok(()),
         false => Ok(writeln!(io::stdout(), "{text}")?),
     };
-    match pod::control::run(words).and_then(print_line) {
+    let output = match operation.as_str() {
+        "users" => {
+            serde_json::to_string(&read_users(words).map_err(|cause| cause.to_string())).map_err(Into::into)
+        }
+        _ => pod::control::run(words),
+    };
+    match output.and_then(print_line) {
         Ok(()) => ExitCode::SUCCESS,
         Err(cause) => {
             say(&format!("{cause:#}\n"));

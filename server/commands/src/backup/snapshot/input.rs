@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use super::rescue::{Rescue, refuse_wal_dir};
 use super::unpack::{Format, Unpacker};
-use crate::common::arguments::Arguments;
-use crate::common::flag::{Flag, IDENTITY};
+use crate::common::arguments::{Arguments, environment};
+use crate::common::flag::{Flag, IDENTITY, KEYS};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
 use kelson_member::config::flags::quantity;
@@ -97,6 +97,14 @@ impl Input {
             database.verify_digest(&mut progress::bar("verifying", database.bytes()))?;
         }
         Ok(database)
+    }
+
+    /// As [`Input::open_verified`] for the snapshot at `path`, with the keys that the process's variables
+    /// name.
+    pub fn open_verified_at(path: &Path) -> Result<Database, CommandError> {
+        let words = ["--".to_owned(), path.display().to_string()];
+        let arguments = Arguments::parse([FLAGS, KEYS].concat(), &words, &environment());
+        Self::open_verified(&arguments.expect("the words have no flag"))
     }
 
     /// As [`Input::open`] with the temporary directory of the environment. Warnings go to standard error.

@@ -1,6 +1,7 @@
 //! `kelson snapshot`: the subcommands that fetch, inspect, restore and write snapshot files, and put keys
 //! from one back into a running cluster. `status` and `restore` take the flags of `etcdutl snapshot`.
 
+pub mod access;
 mod export;
 mod history;
 pub mod input;
@@ -14,7 +15,9 @@ mod save;
 mod status;
 mod undo;
 mod unpack;
+pub mod users;
 
+pub use self::restore::read_users;
 use crate::common::command::{Command, Takes};
 
 pub const GROUP: Command = Command {

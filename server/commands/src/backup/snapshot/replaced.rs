@@ -16,6 +16,7 @@ use kelson_storage::wal::Wal;
 
 use super::rescue::Rescue;
 use super::revision::higher_revision_hint;
+use super::users::PresentUsers;
 use crate::common::output::{CommandError, say};
 use kelson_member::config::Config;
 use kelson_member::config::bootstrap::Bootstrap;
@@ -26,7 +27,7 @@ use kelson_member::import::adoption::{Source, etcd_paths};
 /// What can be read of a stopped member of Kelson or of etcd.
 pub(super) struct Replaced {
     pub revision: u64,
-    pub has_auth: bool,
+    pub users: PresentUsers,
     /// The id of its cluster, if it is Kelson's and names one.
     cluster_id: Option<u64>,
     /// The member's peer URLs; empty if its files do not name them.
@@ -39,34 +40,49 @@ impl Replaced {
     /// Reads the member that `config` names. Returns `None` if the member has no data. If its data is
     /// unreadable, prints a warning and returns `None`.
     pub(super) fn read(config: &Config, keys: &Keyring) -> Option<Self> {
+        let warn =
+            |why: &CommandError| say(&format!("warning: the revision of the old data is unknown: {why}\n"));
+        Self::open(config, keys).inspect_err(warn).ok()?
+    }
+
+    /// As [`Self::read`], but fails if the data is unreadable.
+    pub(super) fn open(config: &Config, keys: &Keyring) -> Result<Option<Self>, CommandError> {
         let member = config.data_dir.join("member");
-        let database = Some(member.join("snap").join("db")).filter(|path| path.exists())?;
+        let database = member.join("snap").join("db");
+        if !database.exists() {
+            return Ok(None);
+        }
         let state = if is_bbolt(&database).unwrap_or(false) {
             Database::open(&ReadOnlyDisk::new(), &database)
-                .and_then(|database| Ok((database.newest()?.0, database.header().auth.is_enabled())))
-                .map(|(revision, has_auth)| (revision, has_auth, peer_urls_of_etcd(config), false))
+                .and_then(|database| {
+                    let (revision, _) = database.newest()?;
+                    Ok((
+                        revision,
+                        PresentUsers::of_etcd(database.header(), revision),
+                        peer_urls_of_etcd(config),
+                        false,
+                    ))
+                })
                 .map_err(CommandError::from)
         } else {
             Rescue::open(&config.data_dir, config.wal_dir.as_deref(), keys)
                 .or_else(|_| Rescue::open(&database, None, keys))
                 .map(|rescue| {
-                    (rescue.revision(), rescue.has_auth(), rescue.peer_urls(), rescue.is_as_restored())
+                    (rescue.revision(), rescue.users(), rescue.peer_urls(), rescue.is_as_restored())
                 })
         };
-        let warn =
-            |why: &CommandError| say(&format!("warning: the revision of the old data is unknown: {why}\n"));
         let identity = data_dir::identity_in(&config.data_dir).unwrap_or_default();
         // A start that is refused leaves no records, and only an import writes `wal-id`.
         let is_unstarted_import = member.join(data_dir::WAL_ID).exists()
             && !has_records(&(Arc::new(ReadOnlyDisk::new()) as _), &config.data_dir).unwrap_or(true);
-        let (revision, has_auth, peer_urls, is_as_restored) = state.inspect_err(warn).ok()?;
-        Some(Self {
+        let (revision, users, peer_urls, is_as_restored) = state?;
+        Ok(Some(Self {
             revision,
-            has_auth,
+            users,
             peer_urls,
             cluster_id: identity.map(|identity| identity.cluster_id),
             is_unused: is_unstarted_import && is_as_restored,
-        })
+        }))
     }
 
     /// Refuses to start `cluster` at `revision`, if clients may have seen that revision with other data, or

@@ -14,6 +14,7 @@ use kelson_storage::encoding::Keyring;
 use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
 
+use super::users::PresentUsers;
 use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
@@ -124,9 +125,9 @@ impl Rescue {
         self.rescued.store.reader().revision()
     }
 
-    /// Whether the state has auth enabled.
-    pub(crate) fn has_auth(&self) -> bool {
-        self.rescued.store.reader().auth().is_enabled()
+    /// The users of the state.
+    pub(crate) fn users(&self) -> PresentUsers {
+        PresentUsers::of_store(&self.rescued.store, self.rescued.loss.is_some())
     }
 
     /// The peer URLs of the member itself; none if the state does not list it.

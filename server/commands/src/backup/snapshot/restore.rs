@@ -10,8 +10,9 @@ use super::input::{self, Input};
 use super::replaced::{Replaced, refuse_encrypted};
 use super::rescue::ALLOW_STALE;
 use super::revision::RevisionFlags;
+use super::users::{OLD_PASSWORDS_WARNING, PresentUsers, Rules};
 use crate::backup::archive::source;
-use crate::common::arguments::Arguments;
+use crate::common::arguments::{Arguments, environment};
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, KEYS, WRITE_OUT};
 use crate::common::output::CommandError;
@@ -67,10 +68,11 @@ pub(super) const COMMAND: Command = Command {
     run,
 };
 
-/// `kelson cluster restore` has its own check, and sets the variable, which the hosts' release may not know.
+/// `kelson cluster restore` has its own check, and sets the variable.
 #[rustfmt::skip]
 const WEAKER_AUTH: &[Flag] = &Flag::with_variables("KELSON_", [
-    Flag::switch("allow-weaker-auth", "false", "Replace a member that has auth enabled, although the snapshot does not."),
+    Flag::switch("allow-weaker-auth", "false", "Replace a member even if that turns auth off, or brings back a user, a permission or a \
+        password that the member no longer has."),
 ]);
 
 /// The flags that this command shares with the server. [`member_config`] reads them with the server's parser.
@@ -105,7 +107,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     } else {
         (Input::open(arguments, restore.scratch(), has_key)?, 0)
     };
-    let Input { database: snapshot, rescue_report, staleness } = input;
+    let Input { database: mut snapshot, rescue_report, staleness } = input;
     if let Some(refusal) = staleness.filter(|_| !allows_stale) {
         return Err(CommandError::Failed(refusal));
     }
@@ -114,15 +116,17 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     }
 
     let old_member = Replaced::read(&config, arguments.keys()?);
-    let ends_auth =
-        old_member.as_ref().is_some_and(|member| member.has_auth) && !snapshot.header().auth.is_enabled();
-    if ends_auth && !arguments.is_set("allow-weaker-auth")? {
-        return Err(CommandError::Failed(
-            "the member has auth enabled, and the snapshot does not, so every client that can connect would get full \
-             access. To restore it anyway, add --allow-weaker-auth, and enable auth again before clients can connect"
-                .to_owned(),
-        ));
-    }
+    let rules = Rules {
+        may_keep_passwords: cluster.members.len() == 1,
+        allows_weaker_auth: arguments.is_set("allow-weaker-auth")?,
+    };
+    let auth_notices = match &old_member {
+        Some(member) => member.users.carry_over(&mut snapshot, rules)?.notices,
+        None if should_replace && snapshot.header().auth.is_enabled() => {
+            vec![OLD_PASSWORDS_WARNING.to_owned()]
+        }
+        None => Vec::new(),
+    };
     // Clients may have seen every revision up to that of the data that is replaced, and those in the archive.
     let old_revision = old_member.as_ref().map_or(0, |member| member.revision).max(archived_revision);
     if let Some(flags) = revision_flags.filter(|_| is_archive) {
@@ -154,6 +158,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         config.data_dir.display()
     )?;
     report(&imported, rewrite, output)?;
+    auth_notices.iter().try_for_each(|notice| writeln!(output, "{notice}"))?;
     if let Some(old_files_dir) = old_files_dir {
         writeln!(output, "the old files are kept in {}", old_files_dir.display())?;
     }
@@ -186,6 +191,14 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         }
     }
     Ok(())
+}
+
+/// Reads the users that a restore with the flags `words` would replace, for `kelson cluster restore`.
+pub fn read_users(words: &[String]) -> Result<PresentUsers, CommandError> {
+    let arguments = Arguments::parse(COMMAND.flags.concat(), words, &environment())
+        .map_err(|_| CommandError::syntax("this command is only for 'kelson cluster'"))?;
+    let member = Replaced::open(&member_config(&arguments)?, arguments.keys()?)?;
+    Ok(member.ok_or_else(|| "its database is missing".to_owned())?.users)
 }
 
 /// Whether the operand is the URL of an archive.

@@ -10,23 +10,25 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
 
 use crate::cluster::world::{HostState, Identity, Intent, Machine, World};
 use crate::durable;
 use crate::host_migration::protocol::Server;
 use crate::setup::environment::{INITIAL_CLUSTER, listed_peers};
+use crate::setup::gitignore;
 use kelson_commands::migration::check_adoption::Hash;
 use kelson_member::config::ids;
 use kelson_member::config::urls::Url;
 
 const FILE: &str = "unfinished.json";
 
-/// The snapshot that a restore has exported or decrypted. It is not encrypted, so it is deleted once the
-/// members have it.
+/// The snapshot that a restore has exported, decrypted or given the present passwords. It is not encrypted,
+/// so it is deleted once the members have it.
 pub(crate) const SNAPSHOT_COPY: &str = "unfinished.db";
 
 /// The name of that snapshot while it is being written.
-pub(crate) const SNAPSHOT_PART: &str = ".snapshot.db";
+const SNAPSHOT_PART: &str = ".snapshot.db";
 
 /// What `kelson archive export` leaves behind if it is killed while it writes [`SNAPSHOT_PART`].
 const EXPORT_PART: &str = ".snapshot.db.part";
@@ -42,6 +44,9 @@ pub(crate) struct Record {
     pub restore: Option<Restore>,
     /// The member that `recover` has chosen to force.
     pub survivor: Option<String>,
+    /// The `--new-revision` of `recover`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_revision: Option<u64>,
     /// Whether a step may have replaced, renamed or forced the data of a machine. Until then, any command may
     /// start the old cluster.
     #[serde(default)]
@@ -96,6 +101,9 @@ pub(crate) struct Restore {
     /// Whether the snapshot has no digest.
     #[serde(default)]
     pub skips_hash_check: bool,
+    /// Whether the snapshot's users have yet to get their present passwords. No data is replaced until then.
+    #[serde(default)]
+    pub awaits_passwords: bool,
 }
 
 impl Restore {
@@ -138,14 +146,25 @@ impl Record {
         [EXPORT_PART, SNAPSHOT_PART, SNAPSHOT_COPY].iter().try_for_each(|name| delete(&root.join(name)))
     }
 
-    /// Stores `snapshot` in the directory `root`, in place of a copy that [`Self::delete_snapshot`] has
-    /// deleted.
-    pub(crate) fn keep_snapshot(root: &Path, mut snapshot: File) -> io::Result<()> {
-        let mut part = tempfile::Builder::new().prefix(SNAPSHOT_PART).rand_bytes(0).tempfile_in(root)?;
-        io::copy(&mut snapshot, part.as_file_mut())?;
+    /// Creates the file for a copy of a snapshot in `root`. Its name is fixed, so that it replaces any file
+    /// that an interrupted run has left.
+    pub(crate) fn scratch_file(root: &Path) -> io::Result<NamedTempFile> {
+        gitignore::hide_snapshots(root)?;
+        // Usually the file does not exist. Any other failure shows in the next call.
+        let _ = std::fs::remove_file(root.join(SNAPSHOT_PART));
+        tempfile::Builder::new().prefix(SNAPSHOT_PART).rand_bytes(0).tempfile_in(root)
+    }
+
+    /// Stores the snapshot that `write` writes as the copy in the directory `root`, and returns its path.
+    pub(crate) fn keep_snapshot(
+        root: &Path,
+        write: impl FnOnce(&mut File) -> anyhow::Result<()>,
+    ) -> anyhow::Result<PathBuf> {
+        let (mut part, path) = (Self::scratch_file(root)?, std::path::absolute(root.join(SNAPSHOT_COPY))?);
+        write(part.as_file_mut())?;
         part.as_file().sync_all()?;
-        part.persist(root.join(SNAPSHOT_COPY))?;
-        Ok(())
+        part.persist(&path)?;
+        Ok(path)
     }
 
     /// Whether the record is that of a restore which a command with the same parameters can finish in
@@ -258,7 +277,6 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::setup::gitignore;
 
     #[test]
     fn git_adds_no_snapshot_and_keeps_the_users_rules() {

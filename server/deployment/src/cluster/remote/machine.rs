@@ -26,6 +26,7 @@ use crate::setup::revocation;
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
 use crate::setup::{clients, data_keys, env_file, trust_log};
+use kelson_commands::backup::snapshot::users::PresentUsers;
 use kelson_commands::common::progress;
 use kelson_member::base::escape::shell_word;
 use kelson_member::config::archive::Location;
@@ -411,6 +412,28 @@ impl Remote {
     pub(crate) fn log_end(&mut self, member: &DesiredMember) -> anyhow::Result<LogPosition> {
         let summary = self.change(member, &self.with_settings(member, "print_log_summary"))?.join(" ");
         log_end_in(&summary).with_context(|| format!("'kelson wal-dump' printed no log position: {summary}"))
+    }
+
+    /// Fails unless the machine can still carry out a step.
+    pub(crate) fn check_connection(&mut self, member: &DesiredMember) -> anyhow::Result<()> {
+        self.change(member, "true").map(drop)
+    }
+
+    /// Returns the users in a stopped member's data. If the machine's own binary is missing or lacks that
+    /// operation, the machine gets a temporary copy of `binary`.
+    pub(crate) fn users(&mut self, member: &DesiredMember, binary: &Binary) -> anyhow::Result<PresentUsers> {
+        let calls = self.with_settings(member, "print_users");
+        let output = match self.change(member, &calls) {
+            Err(_) if self.agent.is_none() => {
+                self.install_agent(binary)?;
+                self.change(member, &calls)?
+            }
+            output => output?,
+        };
+        // The parser's error is not passed on, because it can quote a hash.
+        let reply: Result<_, String> =
+            serde_json::from_str(&output.concat()).map_err(|_| anyhow!("the host's reply is invalid"))?;
+        reply.map_err(anyhow::Error::msg)
     }
 
     /// Starts the member once with `settings` in place of its `kelson.env`.

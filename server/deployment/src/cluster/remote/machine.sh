@@ -335,11 +335,16 @@ set_aside() {
   if [ -e "$DATA_DIR/member" ]; then mv "$DATA_DIR/member" "$DATA_DIR/member.old.$NUMBER" && sync "$DATA_DIR"; fi
 }
 
-# For the next two functions, machine.rs defines `with_settings`, so that the tools find the member's keys.
+# For the next three functions, machine.rs defines `with_settings`, so that the tools find the member's keys.
 
 print_log_summary() {
   SUMMARY=$(with_settings "$BINARY" wal-dump --data-dir "$DATA_DIR" --wal-dir "$WAL_DIR" --to-index 0 2>&1 > /dev/null < /dev/null) || fail "$SUMMARY"
   printf '%s\n' "$SUMMARY"
+}
+
+print_users() {
+  [ -z "$AGENT" ] || BINARY=$AGENT/kelson
+  with_settings "$BINARY" move-agent users --data-dir "$DATA_DIR" --wal-dir "$WAL_DIR" < /dev/null
 }
 
 restore() { # FLAG..., and the snapshot as standard input

@@ -9,7 +9,6 @@ use std::io::Write;
 use anyhow::{anyhow, bail};
 use kelson_storage::revision::{WrongClock, checked_recovery_revision};
 
-use self::access::Comparison;
 use self::snapshot::{Snapshot, Source};
 use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
 use crate::cluster::act::Cluster;
@@ -57,7 +56,7 @@ pub(super) const COMMAND: Command = Command {
         IDENTITY.help("File with the private age key of an encrypted backup or archive; by default DIR/archive.key."),
         Flag::value("new-revision", "", "The revision to start at; by default one derived from the local clock."),
         Flag::switch("skip-hash-check", "false", "Accept a FILE without a SHA-256 digest, such as a copy of etcd's member/snap/db."),
-        Flag::switch("allow-weaker-auth", "false", "Restore even if that turns auth off, or brings back a user or a permission that the cluster no longer has."),
+        Flag::switch("allow-weaker-auth", "false", "Restore even if that turns auth off, or brings back a user, a permission or a password that the cluster no longer has."),
         WITHOUT,
     ], CONSENT, CONNECTION],
     run,
@@ -114,6 +113,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
                 revision,
                 members: initial_cluster,
                 skips_hash_check: !snapshot.has_digest,
+                awaits_passwords: snapshot.has_users,
             };
             (new_record(restore, superseded_record.as_ref()), Some(snapshot))
         }
@@ -129,15 +129,17 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         ..Goal::default()
     };
 
-    let auth_warning = match &new_snapshot {
-        Some(snapshot) => check_auth(&cluster, snapshot, arguments.is_set("allow-weaker-auth")?)?,
-        None => None,
+    cluster.allows_weaker_auth = arguments.is_set("allow-weaker-auth")?;
+    let auth_warnings = match &new_snapshot {
+        Some(snapshot) => access::check(&snapshot.access, &cluster, cluster.allows_weaker_auth)
+            .map_err(|cause| anyhow!("{cause}. Nothing was changed"))?,
+        None => Vec::new(),
     };
     let has_only_empty_machines = !cluster.sites.iter().any(|site| site.was_installed);
     let mut run = Run::new(cluster, goal);
     run.set_recovery(record);
     run.warnings.push(warning);
-    run.warnings.extend(auth_warning);
+    run.warnings.extend(auth_warnings);
     if has_only_empty_machines {
         run.warnings.push(
             "No host has the cluster's settings, so the hosts get the settings in the cluster directory. If \
@@ -201,20 +203,6 @@ fn new_restore_warning(cluster: &Cluster, snapshot: &Snapshot, starting_revision
     )
 }
 
-/// Fails if the snapshot gives clients rights that the cluster denies them, unless that `is_allowed`. Returns
-/// a warning.
-fn check_auth(cluster: &Cluster, snapshot: &Snapshot, is_allowed: bool) -> anyhow::Result<Option<String>> {
-    match access::compare(&snapshot.access, cluster) {
-        Comparison::Harmless => Ok(None),
-        Comparison::Unknown(warning) => Ok(Some(warning)),
-        Comparison::Weaker(gains) if is_allowed => Ok(Some(format!("With this snapshot, {gains}."))),
-        Comparison::Weaker(gains) => bail!(
-            "with this snapshot, {gains}. To restore it anyway, add --allow-weaker-auth, and repeat the restrictions afterwards. Nothing \
-             was changed"
-        ),
-    }
-}
-
 fn resumed_restore_warning(record: &Record) -> &'static str {
     if record.has_switched { ALREADY_RESTORED_WARNING } else { RESUME_WARNING }
 }
@@ -243,7 +231,7 @@ fn starting_revision(
 }
 
 /// Returns the highest revision that a member reports.
-fn reported_revision(cluster: &Cluster) -> Option<u64> {
+pub(super) fn reported_revision(cluster: &Cluster) -> Option<u64> {
     let observed_state = cluster.world();
     let member_reports = observed_state.hosts().filter_map(|host| host.view.as_ref());
     member_reports.map(|report| report.revision).max()

@@ -9,19 +9,17 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow};
 use kelson_storage::etcd::{Database, Status};
-use tempfile::{NamedTempFile, TempPath};
+use tempfile::TempPath;
 
-use super::access::Access;
 use super::bucket;
 use crate::cluster::desired::DesiredMember;
-use crate::cluster::desired::record::{SNAPSHOT_COPY, SNAPSHOT_PART};
+use crate::cluster::desired::record::{Record, SNAPSHOT_COPY};
 use crate::cluster::run::tell;
 use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::directory::Directory;
-use crate::setup::gitignore;
-use kelson_commands::backup::snapshot::input::{self, Input};
+use kelson_commands::backup::snapshot::access::Access;
+use kelson_commands::backup::snapshot::input::Input;
 use kelson_commands::common::arguments::{Arguments, environment};
-use kelson_commands::common::flag::KEYS;
 use kelson_commands::common::output::CommandError;
 use kelson_commands::common::progress;
 use kelson_member::base::envelope::{AGE_MAGIC, Identities};
@@ -48,6 +46,7 @@ pub(super) struct Snapshot {
     /// Whether the file ends with a SHA-256 digest, which has been verified.
     pub has_digest: bool,
     pub access: Access,
+    pub has_users: bool,
 }
 
 impl Source {
@@ -108,16 +107,15 @@ impl Source {
             keys: status.keys,
             bytes: database.bytes(),
             has_digest: database.has_digest(),
-            access: Access::of_backup(&database.header().auth),
+            access: Access::of(&database.header().auth),
+            has_users: database.header().auth.user_names().next().is_some(),
         })
     }
 }
 
 /// Reads the whole snapshot at `path`, and refuses what a machine's `kelson snapshot restore` would refuse.
 fn verify(path: &Path, arguments: &Arguments) -> Result<(Database, Status), CommandError> {
-    let words = ["--".to_owned(), path.display().to_string()];
-    let status_arguments = Arguments::parse([input::FLAGS, KEYS].concat(), &words, &arguments.environment);
-    let database = Input::open_verified(&status_arguments.expect("the words have no flag"))?;
+    let database = Input::open_verified_at(path)?;
     if !database.has_digest() && !arguments.is_set("skip-hash-check")? {
         return Err(anyhow!(
             "{} has no SHA-256 digest: it is truncated, or is a copy of etcd's member/snap/db, which needs --skip-hash-check",
@@ -129,22 +127,13 @@ fn verify(path: &Path, arguments: &Arguments) -> Result<(Database, Status), Comm
     Ok((database, status))
 }
 
-/// Creates the file for a copy in `root`. Its name is fixed, so that it replaces any file that an interrupted
-/// run has left.
-fn scratch_file(root: &Path) -> io::Result<NamedTempFile> {
-    gitignore::hide_snapshots(root)?;
-    // Usually the file does not exist. Any other failure shows in the next call.
-    let _ = std::fs::remove_file(root.join(SNAPSHOT_PART));
-    tempfile::Builder::new().prefix(SNAPSHOT_PART).rand_bytes(0).tempfile_in(root)
-}
-
 /// Returns a decrypted copy in `root` of the file at `path`, or `None` if that is not encrypted.
 fn decrypt(path: &Path, identity: Option<&Path>, root: &Path) -> io::Result<Option<TempPath>> {
     let mut input = BufReader::new(File::open(path)?);
     if !input.fill_buf()?.starts_with(AGE_MAGIC) {
         return Ok(None);
     }
-    let mut copy = scratch_file(root)?;
+    let mut copy = Record::scratch_file(root)?;
     io::copy(&mut Identities::load(identity).map_err(io::Error::other)?.decrypt(input)?, &mut copy)?;
     copy.as_file().sync_all()?;
     Ok(Some(copy.into_temp_path()))
@@ -160,7 +149,7 @@ fn export(
     let url = member.flattened.get("ETCD_ARCHIVE_URL").with_context(|| {
         format!("{} has no ETCD_ARCHIVE_URL, so name a snapshot instead of --at", member.name)
     })?;
-    let copy = scratch_file(root)?.into_temp_path();
+    let copy = Record::scratch_file(root)?.into_temp_path();
     // The export refuses a file that exists.
     std::fs::remove_file(&copy)?;
     let mut export = kelson(["archive", "export"])?;

@@ -252,6 +252,7 @@ impl Operator {
                             revision: 1,
                             members,
                             skips_hash_check: false,
+                            awaits_passwords: false,
                         };
                         Record { restore: Some(restore), ..Record::default() }
                     }
