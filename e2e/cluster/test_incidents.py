@@ -278,6 +278,19 @@ def test_an_old_copy_follows_a_moved_member_to_new_addresses(lab):
     site.check(m1, m2, m4)
 
 
+@pytest.mark.release
+def test_a_recovery_continues_at_the_given_revision(lab):
+    site = Site(lab, 2, 2)
+    m1, m2 = site.hosts
+    site.run("kelson cluster apply . --yes")
+    site.put("first")
+    site.check(m1, m2)
+    m2.lose_disk()
+    site.refuses("kelson cluster recover . --yes --new-revision 2", "must be above 2")
+    site.run("kelson cluster recover . --yes --new-revision 100000")
+    assert {report["revision"] for report in site.check(m1, m2)} == {100000}
+
+
 @pytest.mark.long
 def test_all_machines_get_new_addresses(lab):
     site = Site(lab, 3, 3)

@@ -383,6 +383,26 @@ fn a_mistake_in_the_directory_is_named_before_any_machine_is_contacted() {
 }
 
 #[test]
+fn an_upgrade_and_a_recovery_that_cannot_work_contact_no_machine() {
+    let workstation = Workstation::after(
+        "kelson init c m1=192.0.2.1; mkdir bin; printf '#!/bin/sh\\ntouch contacted\\n' > bin/ssh; chmod +x bin/ssh
+         cp -R c open; sed '/LISTEN_PEER_URLS/s/https/http/' c/m1/kelson.env > open/m1/kelson.env",
+    );
+    let before = workstation.files();
+    for (command, words) in [
+        ("upgrade open", "--peer-client-cert-auth has no effect without TLS"),
+        ("recover c --new-revision 5000 --keep-revision", "exclude each other"),
+        ("recover c --new-revision 0", "must be from 2 to"),
+        ("recover c --new-revision 9007199254740993", "must be from 2 to"),
+    ] {
+        let error = workstation.attempt(&format!("PATH=$PWD/bin:$PATH; kelson cluster {command} --yes"));
+        let error = error.expect_err(command);
+        assert!(error.contains(words), "{command}: {error}");
+        assert!(workstation.files() == before, "{command}");
+    }
+}
+
+#[test]
 fn a_login_that_only_prints_a_banner_starts_no_cluster() {
     let workstation = Workstation::after(
         "kelson init c m1=a; mkdir bin; printf '#!/bin/sh\\necho Please log in as ubuntu\\n' > bin/ssh; chmod +x bin/ssh",

@@ -49,6 +49,7 @@ use self::storage::{QuotaSettings, StorageSettings};
 use self::tls::Security;
 use self::traces::TraceSettings;
 use self::urls::Url;
+pub use self::validate::NEW_REVISION_MAX;
 use crate::base::socket::Address;
 
 /// The validated settings of one member.

@@ -41,7 +41,7 @@ const WARNING_UNARY_DURATION_DEFAULT: Duration = Duration::from_millis(300);
 const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
 const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
 /// Highest `--new-revision`. Clients that read JSON numbers as doubles would round a higher revision.
-const NEW_REVISION_MAX: u64 = 1 << 53;
+pub const NEW_REVISION_MAX: u64 = 1 << 53;
 /// Longest `--restored`, in bytes.
 const TOKEN_BYTES_MAX: usize = 256;
 

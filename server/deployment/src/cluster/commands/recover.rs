@@ -3,8 +3,9 @@
 
 use std::io::Write;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 
+use super::restore::reported_revision;
 use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::record::Record;
@@ -19,6 +20,7 @@ use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::command::{Command, Takes};
 use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
+use kelson_member::config::NEW_REVISION_MAX;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {
@@ -36,6 +38,8 @@ pub(super) const COMMAND: Command = Command {
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
         WITHOUT,
+        Flag::value("new-revision", "", "Raise the revision to this one, and not to one derived from the clock. It must be above \
+            all that clients have seen."),
         Flag::switch("keep-revision", "false", "Keep the revision and the history, even if writes may be lost."),
         Flag::switch("from-copies", "false", "The disks are copies from an earlier time, so raise the revision even with \
             the logs of a majority."),
@@ -53,6 +57,13 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         // Nothing tells a moved disk from an older copy, which is the usual reason for new addresses.
         (keeps, is_restored) => (keeps || is_restored || !moved_members.is_empty()).then_some(keeps),
     };
+    let new_revision = arguments.number("new-revision")?;
+    if new_revision.is_some() && keeps_revision == Some(true) {
+        return Err(CommandError::syntax("--keep-revision and --new-revision exclude each other"));
+    }
+    if new_revision.is_some_and(|revision| !(2..=NEW_REVISION_MAX).contains(&revision)) {
+        return Err(CommandError::Syntax(format!("--new-revision must be from 2 to {NEW_REVISION_MAX}")));
+    }
     let mut excluded_members = shared::excluded_members(arguments)?;
     // The advice to name a moved member can follow a command line that has left it out.
     excluded_members.retain(|name| !moved_members.iter().any(|member| member.name == *name));
@@ -69,7 +80,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             false => shared::task_in_recovery(member, &excluded_members),
         };
     let mut cluster = shared::connect_for_recovery(arguments, &mut directory, locations, task)?;
-    let record = match previous_record.filter(|record| !record.is_superseded(&cluster.world())) {
+    let mut record = match previous_record.filter(|record| !record.is_superseded(&cluster.world())) {
         // An interrupted `recover` is resumed. Starting over could force a second survivor, and so create two
         // clusters.
         Some(record) if record.restore.is_none() => Record { migration: None, ..record },
@@ -79,6 +90,18 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             Record::default()
         }
     };
+    // The survivor would refuse the revision too, but only after all members have stopped. One that an
+    // interrupted run has forced may have that revision already.
+    if let (Some(new), Some(current), None) = (new_revision, reported_revision(&cluster), &record.survivor)
+        && new <= current
+    {
+        return Err(anyhow!(
+            "--new-revision must be above {current}, the revision of the members, and above all that clients have seen. \
+             Nothing was changed"
+        )
+        .into());
+    }
+    record.new_revision = new_revision.or(record.new_revision).filter(|_| keeps_revision != Some(true));
     cluster.keeps_revision = keeps_revision;
     note_survivor(&mut cluster, &record);
     shared::prepare_new_members(&mut cluster, &mut directory)?;
