@@ -653,14 +653,14 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
     let refusal = |versions, binary| refusal_of(&Goal::default(), versions, binary);
     let (previous, this) = (PREVIOUS_RELEASE, KELSON_VERSION);
     let recover = Goal { recovery: Some(crate::cluster::world::Recovery::Force), ..Goal::default() };
-    assert!(refusal_of(&recover, ["0.9.0"; 3], this).contains("with the binary of 0.9.0"));
+    assert!(refusal_of(&recover, ["0.10.0"; 3], this).contains("with the binary of 0.10.0"));
     assert!(!refusal_of(&recover, [previous; 3], this).contains("runs Kelson"));
     for (versions, binary, expected) in [
-        (["0.9.0"; 3], this, "m0 runs Kelson 0.9.0"),
-        ([previous, previous, "0.9.0"], this, "m2 runs Kelson 0.9.0"),
+        (["0.10.0"; 3], this, "m0 runs Kelson 0.10.0"),
+        ([previous, previous, "0.10.0"], this, "m2 runs Kelson 0.10.0"),
         (["7.1.0"; 3], "7.3.0", "cannot share a cluster with 7.3.0"),
         (["7.3.0"; 3], "7.1.0", "cannot share a cluster with 7.1.0"),
-        ([previous; 3], "0.9.0", "would install Kelson 0.9.0"),
+        ([previous; 3], "0.10.0", "would install Kelson 0.10.0"),
     ] {
         let found = refusal(versions, binary);
         assert!(found.contains(expected), "{versions:?} {binary}: {found}");
@@ -669,7 +669,7 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
         ([previous; 3], this),
         ([this, previous, previous], this),
         ([this; 3], previous),
-        ([this, this, "0.9.0!"], this),
+        ([this, this, "0.10.0!"], this),
         ([""; 3], this),
     ] {
         assert_eq!(refusal(versions, binary), "", "{versions:?} {binary}");
