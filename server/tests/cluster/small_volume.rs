@@ -163,8 +163,15 @@ async fn a_compaction_of_rows_that_share_leaves_with_live_ones_ends_the_alarm() 
             break;
         }
     }
-    let compaction = pb::CompactionRequest { revision: client.revision().await, physical: true };
-    client.kv().compact(compaction).await.unwrap();
+    let full_bytes = client.status().await.unwrap().db_size_in_use;
+    client.compact(client.revision().await).await.unwrap();
+    // The compaction may take any time, as long as it advances.
+    for percent in [90, 80, 70, 60, 50, 40] {
+        eventually("deleted rows", async || {
+            client.status().await.unwrap().db_size_in_use < full_bytes * percent / 100
+        })
+        .await;
+    }
     eventually("a put", async || write(&client, 0).await.is_ok()).await;
 }
 
