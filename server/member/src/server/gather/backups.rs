@@ -37,7 +37,9 @@ async fn in_archive(config: &Config, initial: &Bootstrap) -> io::Result<Option<S
     };
     let bucket = ObjectBucket::open(location, User::Member, Vec::new())?;
     let timeline = loss::timeline_with_keys(&bucket, initial.cluster_id).await?;
-    Ok(timeline.map(|timeline| format!("the archive has its timeline {}", name::directory(timeline))))
+    Ok(timeline.map(|timeline| {
+        format!("the archive has its keys, for example in timeline {}", name::directory(timeline))
+    }))
 }
 
 async fn in_directory(config: &Config, initial: &Bootstrap) -> io::Result<Option<String>> {
