@@ -512,7 +512,7 @@ impl Cluster {
                 self.new_revision().map(|revision| revision.to_string()).unwrap_or_default(),
             ),
         ];
-        // Without a token, the only voter of a cluster would see no reason to raise its revision.
+        // Without a token, a sole voter of the previous release would not raise its revision.
         if self.keeps_revision == Some(false) {
             overrides.push(("ETCD_RESTORED", new_token()?));
         }
@@ -562,12 +562,9 @@ fn describe_revision(name: &str, keeps_revision: bool, new_revision: Option<u64>
          cache revisions, such as kube-apiserver."
             .to_owned()
     } else {
-        let (target, exception) = match new_revision {
-            Some(revision) => (format!(" to {revision}"), ""),
-            None => (String::new(), ", unless it was the only voter"),
-        };
+        let target = new_revision.map(|revision| format!(" to {revision}")).unwrap_or_default();
         format!(
-            "{name} raises the revision{target} and compacts there, so that clients list again{exception}. It keeps \
+            "{name} raises the revision{target} and compacts there, so that clients list again. It keeps \
              the history as member/before-raise-*.db, or logs that there is no room."
         )
     }
