@@ -39,7 +39,7 @@ pub(crate) fn term_after(term: u64, random: u64) -> u64 {
 
 /// The number of elections that the surviving data may have missed, not counting other recoveries. It is far
 /// below [`TERMS_SKIPPED_MIN`], so it does not look like a restore.
-const TERMS_MISSED_MAX: u64 = 10_000;
+const TERMS_MISSED_MAX: u64 = 1_000;
 
 /// The terms that a recovery allows for each revision. A revision from the clock then gains more terms in a
 /// third of a second than a restore skips, and the term of a 14-digit revision is still exact as a double.

@@ -1,7 +1,7 @@
 //! `--force-new-cluster` after the permanent loss of a quorum.
 
 use kelson_launcher::membership::ids;
-use kelson_launcher::{Page, command};
+use kelson_launcher::{Page, command, eventually};
 
 use crate::cluster::load::{Load, Route, fresh_writers};
 use crate::cluster::members::Members;
@@ -55,6 +55,26 @@ async fn a_forced_follower_keeps_every_acknowledged_write_and_grows_again() {
     let (revision, _) = judge(&cluster.client(leader), &writers, 0..=0).await;
     assert_eq!(cluster.assert_equal_hashes(revision).await, states[0].2);
     assert_eq!(cluster.client(leader).put("z", "two members").await, revision + 1);
+}
+
+#[tokio::test]
+async fn former_members_learn_of_their_removal_while_the_forced_cluster_lacks_a_quorum() {
+    let mut cluster = Members::start_light(&kelson(), &[]).await;
+    let joiner = cluster.reserve(&[]);
+    cluster.client(0).put("k", "v").await;
+    (0..MEMBERS).for_each(|member| cluster.kill(member));
+    cluster.set_flag(0, "force-new-cluster", "true");
+    cluster.spawn(0);
+    cluster.wait_until_healthy().await;
+    cluster.add(0, joiner).await;
+    cluster.start_voter(joiner).await;
+    cluster.kill(joiner);
+    eventually("the loss of the quorum", async || {
+        cluster.status(0).await.is_some_and(|status| status.leader == 0)
+    })
+    .await;
+    cluster.spawn(1);
+    cluster.assert_exits_as_removed(1, 0).await;
 }
 
 #[tokio::test]

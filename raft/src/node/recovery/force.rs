@@ -125,7 +125,10 @@ impl Survivor {
         config: &NodeConfig,
         raised: Option<u64>,
     ) -> Result<(LogPosition, Payload), Fault> {
-        let term = term_after_recovery(opened.term(config)?, raised);
+        // A term from the revision looks like a restore, and so replaces the history id. Former members would
+        // then not believe their removal while the new cluster lacks a quorum, and could form a second one.
+        let is_alone = self.membership.nodes().count() == 1;
+        let term = term_after_recovery(opened.term(config)?, if is_alone { raised } else { None });
         let position = LogPosition { term, index: self.last.index + 1 };
         let alone = Membership::from(BTreeMap::from([(config.id, self.node)]));
         Ok((position, EntryPayload::Membership(alone)))
