@@ -64,7 +64,7 @@ impl HistoryCopy {
             source: store.reader().tables().newest().rows(Revision::default())?,
             read_rows: 0,
             present_rows: target.contents().rows,
-            pin: store.shared.pins.pin(meta.revision),
+            pin: store.shared.pins.pin_for_copy(meta.revision),
             target,
             meta,
         })
@@ -163,7 +163,11 @@ mod tests {
             let mut copy = HistoryCopy::open(&fixture.store, &path).unwrap();
             (0..steps).for_each(|_| assert!(copy.step().unwrap()));
             assert_eq!(compact(&mut fixture), ROWS + 1);
-            drop(copy);
+            // As under a NOSPACE alarm.
+            let reader = fixture.store.reader();
+            reader.expire_reads_before(reader.waiting_compaction().unwrap());
+            assert_eq!(compact(&mut fixture), ROWS + 1);
+            drop((copy, reader));
             fixture = fixture.reopen();
         }
         finish(HistoryCopy::open(&fixture.store, &path).unwrap()).unwrap();
@@ -172,16 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn a_compaction_that_stops_waiting_spoils_only_a_copy_that_is_opened_later() {
+    fn a_copy_fails_if_a_compaction_ran_while_it_was_closed() {
         let scratch = tempfile::tempdir().unwrap();
-        let [path, late] = ["copy", "late"].map(|name| scratch.path().join(name));
-        let (mut fixture, hash) = compacted(&path);
-        std::fs::copy(&path, &late).unwrap();
-        let copy = HistoryCopy::open(&fixture.store, &path).unwrap();
-        fixture.store.shared.pins.expire_below(u64::MAX);
+        let late = scratch.path().join("copy");
+        let (mut fixture, _) = compacted(&late);
         assert_eq!(compact(&mut fixture), 1);
-        finish(copy).unwrap();
-        assert_eq!(hash_of(&path), hash);
         let refusal = finish(HistoryCopy::open(&fixture.store, &late).unwrap()).unwrap_err();
         assert!(refusal.to_string().contains("has deleted rows"), "{refusal}");
     }

@@ -5,6 +5,9 @@
 //! it deletes rows. A stalled client must not block compaction forever, so the compaction *expires* the pins
 //! if their reads stop advancing or disk space runs short. An expired read fails as compacted when it misses
 //! a record.
+//!
+//! A [`HistoryCopy`](super::HistoryCopy) is never expired, because a restart would then lose its rows for
+//! good. It ends by itself when disk space runs short.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +24,8 @@ pub(super) struct Pins {
     /// The oldest pinned revision whose read has made progress since [`Pins::has_advanced_below`] was last
     /// called.
     advanced: Mutex<Option<u64>>,
+    /// The number of pins that belong to a copy.
+    copies: AtomicU64,
     /// The compaction that was waiting at its last step.
     pub(super) waiting: Mutex<Option<WaitingCompaction>>,
 }
@@ -39,6 +44,7 @@ pub struct WaitingCompaction {
 pub(super) struct Pin {
     pins: Arc<Pins>,
     revision: u64,
+    is_of_copy: bool,
 }
 
 impl Pins {
@@ -46,7 +52,20 @@ impl Pins {
     /// that the compact revision is not above `revision`, so that no compaction past it has begun.
     pub(crate) fn pin(self: &Arc<Self>, revision: u64) -> Pin {
         *self.at.lock().entry(revision).or_default() += 1;
-        Pin { pins: Arc::clone(self), revision }
+        Pin { pins: Arc::clone(self), revision, is_of_copy: false }
+    }
+
+    /// As [`Pins::pin`], for a copy of the history.
+    pub(crate) fn pin_for_copy(self: &Arc<Self>, revision: u64) -> Pin {
+        self.copies.fetch_add(1, Ordering::SeqCst);
+        let mut pin = self.pin(revision);
+        pin.is_of_copy = true;
+        pin
+    }
+
+    /// Whether a compaction may stop waiting for the pins.
+    pub(crate) fn may_expire(&self) -> bool {
+        self.copies.load(Ordering::SeqCst) == 0
     }
 
     /// The oldest revision with a pin that has not expired.
@@ -85,6 +104,7 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
+        self.pins.copies.fetch_sub(self.is_of_copy.into(), Ordering::SeqCst);
         let mut at = self.pins.at.lock();
         debug_assert!(at.contains_key(&self.revision), "a pin was released twice");
         if let Some(reads) = at.get_mut(&self.revision) {

@@ -101,7 +101,9 @@ impl StoreReader {
     /// Makes `compaction` stop waiting for long reads. A read that needs its rows then fails as compacted.
     /// This does not affect the reads that only a later compaction would wait for.
     pub fn expire_reads_before(&self, compaction: WaitingCompaction) {
-        self.shared.pins.expire_below(compaction.revision);
+        if self.shared.pins.may_expire() {
+            self.shared.pins.expire_below(compaction.revision);
+        }
     }
 
     /// Granted TTL of a lease, in seconds.

@@ -110,7 +110,7 @@ impl Checkpointer {
             compaction.deferred = 0;
             compaction.advances += 1;
         }
-        if is_pinned && compaction.deferred < COMPACTION_DEFERRALS_MAX {
+        if is_pinned && (compaction.deferred < COMPACTION_DEFERRALS_MAX || !self.shared.pins.may_expire()) {
             crate::cover!("compaction_waited_for_read");
             compaction.deferred += 1;
             dead.waiting =
