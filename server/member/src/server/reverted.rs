@@ -52,11 +52,12 @@ pub(super) fn may_raise(config: &Config) -> bool {
 
 /// Returns a revision in the archive that `node` has lost, if it must raise its revision for that. The node
 /// must have applied its whole log. `has_run` is the result of [`has_run`]: a restore has chosen its revision
-/// on purpose, even if that is a lower one.
+/// on purpose, even if that is a lower one. So has a start that was just raised to its `--new-revision`.
 pub(super) async fn lost_revision(config: &Config, node: &Node, has_run: bool) -> Option<u64> {
     let location = config.archive.location.as_ref().filter(|_| may_raise(config) && is_sole_voter(node))?;
     let (revision, timeline) = (node.reader().revision(), node.reader().timeline());
-    if timeline.is_none() && !has_run {
+    let is_chosen = !has_run || config.recovery_revision == RecoveryRevision::Given(revision);
+    if timeline.is_none() && is_chosen {
         return None;
     }
     // The archiver reports the failures of the archive.

@@ -109,6 +109,21 @@ async fn the_revision_is_kept_on_request_and_if_no_change_was_lost() {
 }
 
 #[tokio::test]
+async fn a_given_revision_counts_although_an_abandoned_timeline_has_higher_ones() {
+    let scratch = tempfile::tempdir().unwrap();
+    let archive = Archive::in_directory(scratch.path());
+    let (mut member, _) = archive.single("m", &[]).await;
+    take_copy(&mut member).await;
+    assert!(run_with_put(&archive, &mut member, &["--restored=a"]).await > 1 << 32);
+    revert(&member);
+    assert_eq!(
+        run_with_put(&archive, &mut member, &["--restored=b", "--new-revision=100000"]).await,
+        100_001
+    );
+    assert_eq!(run_with_put(&archive, &mut member, &[]).await, 100_002);
+}
+
+#[tokio::test]
 async fn a_voter_with_a_replica_raises_its_revision_only_on_an_old_copy() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = Archive::in_directory(scratch.path());
