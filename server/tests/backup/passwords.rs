@@ -125,6 +125,20 @@ async fn older_data_passes_no_password_on_to_a_newer_snapshot() {
     assert_eq!(passwords(&member).await, ["present"]);
 }
 
+#[tokio::test]
+async fn a_rebuilt_cluster_keeps_the_passwords_that_were_set_again() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut members = saved::<1>(scratch.path(), &kelson()).await;
+    members[0].kill();
+    members[0].wipe();
+    start_all(&mut members, &kelson(), FLAGS).await;
+    members[0].client().enable_auth("r00t").await;
+    as_root(&members[0], "user add app:present");
+    members[0].stop().await;
+    restore(&mut members[0], "s.db --new-revision 5000").await;
+    assert_eq!(passwords(&members[0]).await, ["present"]);
+}
+
 /// Returns a stopped cluster whose members have the passwords `present`, `present` and `second`.
 async fn with_lagging_member(scratch: &Path) -> [Member; 3] {
     let mut members = saved::<3>(scratch, &kelson()).await;

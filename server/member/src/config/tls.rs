@@ -198,7 +198,7 @@ fn check_cert_auth(
     {
         return Err(format!(
             "{flag} has no effect without TLS, so anyone who can reach {url} would be admitted without a certificate. \
-             Listen on https, or remove that flag if the port is meant to be open"
+             Listen on https (peers then need `kelson member update` too), or remove that flag if the port is meant to be open"
         ));
     }
     if settings.trusted_ca_file.is_some() {

@@ -8,7 +8,8 @@
 //! |---|---|---|
 //! | at least as far as the snapshot, in its revision and in its auth revision | last night's backup | are kept |
 //! | an earlier state of the snapshot's own history | a member that lags behind an export | come from the snapshot |
-//! | neither | a member that was restored from too old a file | make the restore refuse |
+//! | of another cluster, which began empty | a rebuilt cluster whose users were created again | are kept |
+//! | none of these | a member that was restored from too old a file | make the restore refuse |
 //!
 //! All members of a cluster must get the same passwords, although their old data can differ. `kelson cluster
 //! restore` therefore reads all hosts, and puts the [newest](PresentUsers::newest) passwords into the
@@ -40,6 +41,8 @@ pub struct PresentUsers {
     revision: u64,
     /// `None` for etcd's data, and for restored data on which no member has started.
     history_id: Option<u64>,
+    /// Whether that history began without data, so that no password in it can come from an older backup.
+    began_empty: bool,
     /// The term and the index of the last log entry in the data.
     position: (u64, u64),
     /// Whether the log was missing or corrupt, so that the data may lack the latest changes.
@@ -71,6 +74,7 @@ impl PresentUsers {
             auth: Auth::clone(&reader.auth()),
             revision: reader.revision(),
             history_id: reader.history_id().map(|history| history.id()),
+            began_empty: reader.history_id().is_some_and(|history| history.began_empty()),
             position: (term, index),
             is_stale,
         }
@@ -84,6 +88,7 @@ impl PresentUsers {
             auth: header.auth.clone(),
             revision,
             history_id: None,
+            began_empty: false,
             position: (term, index),
             is_stale: false,
         }
@@ -110,10 +115,10 @@ impl PresentUsers {
     pub fn carry_over(&self, snapshot: &mut Database, rules: Rules) -> anyhow::Result<CarriedOver> {
         let (revision, _) = snapshot.newest()?;
         let Header { auth, origin, .. } = snapshot.header();
-        let is_newer = self.revision >= revision && self.auth.version() >= auth.version();
-        let is_older = self.history_id == origin.as_ref().and_then(|origin| origin.history_id)
-            && self.revision <= revision
-            && self.auth.version() < auth.version();
+        let is_same_history = self.history_id == origin.as_ref().and_then(|origin| origin.history_id);
+        let is_newer = (self.revision >= revision && self.auth.version() >= auth.version())
+            || (self.began_empty && !is_same_history);
+        let is_older = is_same_history && self.revision <= revision && self.auth.version() < auth.version();
         // A user whom only a later state has was added, and not deleted.
         let mut gains = match is_older && auth.is_enabled() {
             true => Vec::new(),
@@ -124,7 +129,8 @@ impl PresentUsers {
         let mut notices = Vec::new();
         if keeps_passwords {
             notices
-                .push(format!("These users keep their present passwords, and not the snapshot's: {names}."));
+                .push(format!("These users keep their present passwords, and not the snapshot's: {names}. If an intruder or an earlier restore has \
+                 set one of them, change it now; for root, see `kelson reset-root-password`."));
         } else if !names.is_empty() && !is_older {
             let reason = match is_newer {
                 true => "to keep the present ones on several members, see docs/backup.md#users-and-passwords",
@@ -166,6 +172,7 @@ mod tests {
     fn member(history_id: u64, revision: u64, position: (u64, u64)) -> PresentUsers {
         let json = serde_json::json!({
             "auth": "", "revision": revision, "history_id": history_id, "position": position, "is_stale": false,
+            "began_empty": false,
         });
         serde_json::from_value(json).unwrap()
     }
