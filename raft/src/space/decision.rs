@@ -255,10 +255,7 @@ fn judge_volume(facts: &Facts, volume: DiskSpace, decision: &mut Decision) {
     let full_bytes = (own_reserve + stuck_log).min(reserve + smallest_log);
     // A reader that has caused no growth still goes if only its pages keep puts from being refused.
     let spares_puts = without_log < full_bytes && left >= full_bytes;
-    // Within the last reserve, a compaction deletes no row while a reader keeps the replaced pages.
-    let blocks_compaction = facts.data.is_deleting && volume.is_below_last_reserve();
-    decision.gives_up_oldest_hold =
-        keeps_too_much(facts.pinned.growth_bytes) || spares_puts || blocks_compaction;
+    decision.gives_up_oldest_hold = keeps_too_much(facts.pinned.growth_bytes) || spares_puts;
     decision.hurries =
         without_log < (facts.used_bytes / HURRIED_USED_PER_FREE_BYTE).max(CRITICAL_RESERVES * reserve);
     decision.room.pressure = if facts.is_rewriting {

@@ -94,11 +94,11 @@ fn a_reader_that_has_caused_no_growth_goes_only_in_place_of_puts() {
 }
 
 #[test]
-fn a_reader_goes_if_a_compaction_waits_for_its_pages() {
-    for (free, is_deleting, expected) in [(24, true, true), (25, true, false), (24, false, false)] {
+fn a_reader_stays_although_a_compaction_waits_for_its_pages() {
+    for (free, is_deleting) in [(24, true), (25, true), (24, false)] {
         let mut facts = member([free, 0, 0, 600, 100]);
         facts.data.is_deleting = is_deleting;
-        assert_eq!(decide(&facts).gives_up_oldest_hold, expected, "{free} {is_deleting}");
+        assert!(!decide(&facts).gives_up_oldest_hold, "{free} {is_deleting}");
     }
 }
 
