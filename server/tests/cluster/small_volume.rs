@@ -176,6 +176,49 @@ async fn a_compaction_of_rows_that_share_leaves_with_live_ones_ends_the_alarm() 
 }
 
 #[tokio::test]
+async fn deletions_in_quick_succession_stop_no_member_whose_volume_is_full() {
+    let Some(mut fixture) = Fixture::mount(true, r#"mount -t tmpfs -o size=40m none "$0""#) else {
+        return skip(NEEDS);
+    };
+    fixture.start().await;
+    let (client, mut random) = (fixture.member.client(), Random::new(1));
+    let mut put = |number: u32| {
+        let noise = [(); 4].map(|()| format!("{:016x}", random.number())).concat();
+        pb::request_op::Request::RequestPut(put_leased(&format!("j/{number:05}/{noise}"), "v", 0))
+    };
+    for first in (0..60_000).step_by(125) {
+        client.run((first..first + 125).map(&mut put).collect()).await.unwrap();
+    }
+    let mut refusals = 0;
+    for number in 0.. {
+        refusals += u32::from(write(&client, number).await.is_err());
+        if refusals == 4 {
+            break;
+        }
+    }
+    let delete = async |part: u32| {
+        let [key, range_end] = [part, part + 1].map(|part| format!("j/{:05}", part * 3000).into());
+        client.kv().delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await
+    };
+    for part in 0..20 {
+        if let Err(error) = delete(part).await {
+            assert_eq!(error.code(), Code::ResourceExhausted, "{error}");
+        }
+    }
+    // The manual's advice gets every part through.
+    for part in 0..20 {
+        eventually("the deletion", async || {
+            let revision = client.revision().await;
+            // The revision may be compacted already.
+            let _ = client.kv().compact(pb::CompactionRequest { revision, physical: true }).await;
+            delete(part).await.is_ok()
+        })
+        .await;
+    }
+    assert_eq!(fixture.member.exit_status(), None);
+}
+
+#[tokio::test]
 async fn puts_are_refused_while_another_program_leaves_no_space_for_them() {
     let Some(mut fixture) = Fixture::mount(true, r#"mount -t tmpfs -o size=512m none "$0""#) else {
         return skip(NEEDS);

@@ -314,6 +314,14 @@ impl StoreReader {
         self.shared.state.lock().overlay.unwritten_bytes()
     }
 
+    /// Estimates the bytes of the applied rows that no checkpoint has yet, and that the file system may
+    /// therefore not count.
+    pub fn unsynced_bytes(&self) -> u64 {
+        // In this order, a row that is written between the two reads counts twice, and is not missed.
+        let unwritten = self.unwritten_bytes() as u64;
+        unwritten + self.tables().unsynced_row_bytes()
+    }
+
     /// The database as of the newest checkpoint, from which snapshots are made.
     pub fn tables(&self) -> Arc<Tables> {
         Arc::clone(&self.shared.tables.read())

@@ -11,6 +11,7 @@
 //! hole or the end of the file instead. [`Tables::make_room`] turns those pages into free space.
 
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 
 use super::block::layout::BLOCK_BYTES;
 use super::{NewRow, Tables, WriteBatch};
@@ -66,6 +67,12 @@ impl Tables {
         Ok(())
     }
 
+    /// Returns the bytes of the rows that were appended since the last durable commit. It never waits for a
+    /// write.
+    pub(crate) fn unsynced_row_bytes(&self) -> u64 {
+        self.unsynced_row_bytes.load(Ordering::Relaxed)
+    }
+
     /// Measures the file system of the database.
     pub(crate) fn space(&self) -> Option<DiskSpace> {
         DiskSpace::of(&*self.disk, self.path.parent().unwrap_or(&self.path))
@@ -91,7 +98,11 @@ impl WriteBatch {
     }
 }
 
+/// Returns about how many bytes `rows` take in their leaves.
+pub(super) fn appended_bytes(rows: &[NewRow]) -> u64 {
+    rows.iter().map(|(_, row)| row.kv.len() as u64 + ROW_FRAME_BYTES).sum()
+}
+
 fn appended_bytes_max(rows: &[NewRow]) -> u64 {
-    let row_bytes = rows.iter().map(|(_, row)| row.kv.len() as u64 + ROW_FRAME_BYTES);
-    row_bytes.sum::<u64>() * PAGE_BYTES_PER_ROW_BYTE
+    appended_bytes(rows) * PAGE_BYTES_PER_ROW_BYTE
 }

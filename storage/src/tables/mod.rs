@@ -22,6 +22,7 @@
 //! | `block` | The checksummed file below redb |
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
@@ -233,6 +234,8 @@ pub struct Tables {
     newest: RwLock<Arc<ReadTxn>>,
     /// The earlier commits that a reader may still use.
     superseded: Mutex<Vec<Weak<ReadTxn>>>,
+    /// Bytes of the rows that were appended since the last durable commit.
+    unsynced_row_bytes: AtomicU64,
     /// The newest durable commit, for long lists.
     bulk: Mutex<Bulk>,
     /// The write lock.
@@ -344,6 +347,7 @@ impl Tables {
             path: writer.engine.file.path().to_owned(),
             cache_bytes,
             superseded: Mutex::default(),
+            unsynced_row_bytes: AtomicU64::new(0),
             bulk: Mutex::default(),
             newest: RwLock::new(writer.read_newest(None)?),
             summary: Mutex::new(writer.summary()),
@@ -560,6 +564,9 @@ impl Tables {
         let summary = writer.summary();
         *self.summary.lock() = summary;
         writer.is_durable = durable;
+        let row_bytes =
+            if durable { 0 } else { self.unsynced_row_bytes() + allowance::appended_bytes(&batch.rows) };
+        self.unsynced_row_bytes.store(row_bytes, Ordering::Relaxed);
         writer.unsynced_bytes_max =
             if durable { 0 } else { writer.unsynced_bytes_max + batch.page_bytes_max() };
         let bulk = if durable {

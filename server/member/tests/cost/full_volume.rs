@@ -75,7 +75,7 @@ async fn a_small_put_does_not_carry_a_large_entry_onto_a_nearly_full_volume() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_range_deletion_is_refused_only_if_its_tombstones_exceed_the_free_space() {
+async fn a_range_deletion_is_refused_only_if_its_tombstones_exceed_half_of_the_free_space() {
     let member = Member::start(DiskSpace::new(FREE_BYTES, 8 << 20)).await;
     // The tombstones of all keys take 1.2 MB.
     let key = |number: u32| Bytes::from(format!("{number:04}{}", "k".repeat(116)));
@@ -84,10 +84,10 @@ async fn a_range_deletion_is_refused_only_if_its_tombstones_exceed_the_free_spac
     let up_to = |end| pb::DeleteRangeRequest { key: key(0), range_end: key(end), ..Default::default() };
     // The log entry of the puts counts against the free space until it is in a checkpoint.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_no_space(member.call("root", &Call::of("KV/DeleteRange", &up_to(7600))).await);
+    assert_no_space(member.call("root", &Call::of("KV/DeleteRange", &up_to(4000))).await);
     let in_txn = txn([Request::RequestDeleteRange(up_to(7600))]);
     assert_no_space(member.call("root", &Call::of("KV/Txn", &in_txn)).await);
-    member.call("root", &Call::of("KV/DeleteRange", &up_to(6000))).await.unwrap();
+    member.call("root", &Call::of("KV/DeleteRange", &up_to(2500))).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
+use kelson_raft::node::Node;
 use kelson_storage::command::{Command, Txn, TxnOp, codec};
-use kelson_storage::disk::DiskSpace;
 use kelson_storage::store::ReadView;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -83,7 +83,7 @@ impl WritePace {
         context: &ServiceContext,
         command: &Command,
     ) -> Result<(), ClientError> {
-        check_tombstones(context, command)?;
+        wait_for_tombstones(context, command).await?;
         let besides_data = match command {
             Command::Put(_) => 0,
             command => {
@@ -129,9 +129,13 @@ impl WritePace {
     }
 }
 
-/// Refuses a command whose tombstones exceed all the free space of a quorum, including the reserve. Every
-/// member would stop at its next commit, and again when it replays the command at each start.
-fn check_tombstones(context: &ServiceContext, command: &Command) -> Result<(), ClientError> {
+/// Waits until the tombstones of `command` fit beside the rows that are still on their way to the disk, and
+/// fails if they cannot fit. Every member would otherwise stop at its next commit, and again when it replays
+/// the command at each start.
+async fn wait_for_tombstones(context: &ServiceContext, command: &Command) -> Result<(), ClientError> {
+    if context.node.write_bytes_per_second().is_none() {
+        return Ok(());
+    }
     let bytes = match command.inner() {
         Command::DeleteRange(deletion) => context.reader().view().tombstone_bytes(deletion),
         Command::Txn(txn) => tombstone_bytes(&context.reader().view(), txn),
@@ -140,13 +144,28 @@ fn check_tombstones(context: &ServiceContext, command: &Command) -> Result<(), C
     if bytes <= ALWAYS_FITTING_BYTES {
         return Ok(());
     }
-    // The rate is a fifth of the free space per second, and leaves out half of the reserve.
-    let [volume, _] = context.node.volumes();
-    let left_out = volume.map_or(0, DiskSpace::reserve_bytes) / 2;
-    match context.node.write_bytes_per_second() {
-        Some(rate) if bytes > rate * 5 + left_out => Err(ClientError::NoSpace),
-        _ => Ok(()),
-    }
+    let turn = async {
+        while let Some(bytes_max) = tombstone_bytes_max(&context.node) {
+            if bytes > bytes_max {
+                return Err(ClientError::NoSpace);
+            }
+            if bytes + context.reader().unsynced_bytes() <= bytes_max {
+                break;
+            }
+            context.node.next_space_decision().await;
+        }
+        Ok(())
+    };
+    context.waiter().wait_for(turn).await?
+}
+
+/// Returns half of a quorum's free space, including the reserve; `None` if space is plentiful. The other half
+/// is for the error of the estimate, and for the compaction that must follow.
+fn tombstone_bytes_max(node: &Node) -> Option<u64> {
+    // The rate is a fifth of the free space per second, and leaves out up to half of the reserve.
+    let [volume, _] = node.volumes();
+    let left_out = volume.map_or(0, |volume| volume.free_bytes.min(volume.reserve_bytes() / 2));
+    Some((node.write_bytes_per_second()? * 5 + left_out) / 2)
 }
 
 /// Estimates the disk space of the tombstones that the larger branch of `txn` writes for its ranges, in
