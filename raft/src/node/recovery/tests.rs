@@ -118,13 +118,13 @@ fn forced(entries: &[&[u64]]) -> Result<Vec<(u64, Vec<u64>)>, Fault> {
 #[test]
 fn a_forced_cluster_keeps_the_whole_log_and_is_forced_once() {
     let log = forced(&[&[1, 2, 3], &[], &[]]).unwrap();
-    assert_eq!(log, [(1, vec![1, 2, 3]), (1, vec![]), (1, vec![]), (10_001, vec![1])]);
+    assert_eq!(log, [(1, vec![1, 2, 3]), (1, vec![]), (1, vec![]), (1_001, vec![1])]);
 }
 
 #[test]
 fn a_forced_cluster_drops_the_members_own_removal() {
     let log = forced(&[&[2], &[1, 2], &[], &[2]]).unwrap();
-    assert_eq!(log, [(1, vec![2]), (1, vec![1, 2]), (1, vec![]), (10_001, vec![1])]);
+    assert_eq!(log, [(1, vec![2]), (1, vec![1, 2]), (1, vec![]), (1_001, vec![1])]);
 }
 
 #[test]
