@@ -84,7 +84,7 @@ metadata:
     app.kubernetes.io/instance: "kelson"
 data:
   peerUrls: "https://kelson-0.kelson-members.kelson.svc.cluster.local:2380,https://kelson-1.kelson-members.kelson.svc.cluster.local:2380,https://kelson-2.kelson-members.kelson.svc.cluster.local:2380"
-  template: "74917365af91dac7"
+  template: "b4b7ec7afbbcf7fc"
 ---
 # Source: kelson/templates/services.yaml
 apiVersion: v1
@@ -136,7 +136,7 @@ metadata:
   labels:
     app.kubernetes.io/name: kelson
     app.kubernetes.io/instance: "kelson"
-  annotations: {kelson/template: "74917365af91dac7"}
+  annotations: {kelson/template: "b4b7ec7afbbcf7fc"}
 spec:
   serviceName: kelson-members
   replicas: 3
