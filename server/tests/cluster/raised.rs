@@ -137,6 +137,23 @@ async fn a_large_history_is_copied_after_the_start_and_across_restarts() {
 }
 
 #[tokio::test]
+async fn the_history_of_a_full_database_outlasts_a_graceful_restart() {
+    let mut cluster = Members::start_single(&["--quota-backend-bytes=20000000"]).await;
+    let client = cluster.client(0);
+    while client.put_request(put_leased("large", vec![7; 500_000], 0)).await.is_ok() {}
+    cluster[0].stop().await;
+    cluster.set_flag(0, "force-new-cluster", "true");
+    cluster.spawn(0);
+    cluster[0].logs("copying the history from before the raise").await;
+    // Under the alarm, a compaction stops waiting for a long read after 2 s. The copy goes on after 3 s.
+    tokio::time::sleep(Duration::from_millis(2500)).await;
+    cluster[0].stop().await;
+    cluster.set_flag(0, "force-new-cluster", "false");
+    cluster.spawn(0);
+    cluster[0].logs("kept a copy of the database").await;
+}
+
+#[tokio::test]
 async fn a_single_member_on_an_old_copy_is_raised_by_the_first_of_its_forced_starts() {
     let mut cluster = Members::start_single(&[]).await;
     let first = cluster.client(0).put("k", "first").await;

@@ -70,6 +70,11 @@ impl HistoryCopy {
         })
     }
 
+    /// Returns a guard that makes the compaction wait, even after this copy is dropped.
+    pub fn keep_rows(&self) -> impl Send + use<> {
+        self.pin.duplicate_for_copy()
+    }
+
     /// Copies the next rows durably. Returns `false` once the source has no more rows for this copy.
     ///
     /// # Errors

@@ -87,6 +87,11 @@ impl Pins {
 }
 
 impl Pin {
+    /// Returns another pin of a copy at the same revision.
+    pub(crate) fn duplicate_for_copy(&self) -> Self {
+        self.pins.pin_for_copy(self.revision)
+    }
+
     /// Records that the read has advanced, so that compactions keep waiting for it.
     pub(crate) fn advance(&self) {
         if !self.holds() {

@@ -9,6 +9,7 @@
 //! Every start continues an unfinished copy, because operators restart a forced member immediately.
 
 use std::io;
+use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,6 +130,8 @@ pub(super) fn resume(
 /// Adds the missing rows to `copy`, for as long as `hold` lets it pin a checkpoint. It may be cancelled.
 pub(crate) async fn complete(file: Unfinished, mut copy: HistoryCopy, hold: Hold, executor: Executor) {
     tracing::info!(path = %file.path().display(), "copying the history from before the raise in the background");
+    // A shutdown cancels this task before the storage thread's last steps, which must not delete the rows.
+    let rows = ManuallyDrop::new(copy.keep_rows());
     let (file, mut pause) = (Arc::new(file), START_DELAY);
     loop {
         // A pause as long as the previous step leaves half of the disk's time to the WAL.
@@ -138,10 +141,11 @@ pub(crate) async fn complete(file: Unfinished, mut copy: HistoryCopy, hold: Hold
             let rest = file.check_space(&hold).and_then(|()| file.step(copy));
             Ok(rest.inspect_err(|error| file.abandon(error)).ok().flatten())
         });
-        let Ok(Some(rest)) = step.await else {
-            return;
-        };
-        (copy, pause) = (rest, began.elapsed());
+        match step.await {
+            Ok(Some(rest)) => (copy, pause) = (rest, began.elapsed()),
+            Ok(None) => return drop(ManuallyDrop::into_inner(rows)),
+            Err(_) => return,
+        }
     }
 }
 
