@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use kelson_member::rpc::response_budget::RESPONSE_MEMORY_BYTES_DEFAULT;
+use kelson_member::config::limits::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_raft::config::LeaderPriority;
 use kelson_storage::background::IndexFilePolicy;
 use kelson_storage::testing::Random;

@@ -31,6 +31,11 @@ use kelson_member::config::flags::{self, usage};
 /// Exit code of a command line that cannot be read. Source: Go's `flag` package.
 const EXIT_SYNTAX: u8 = 2;
 
+const START_CHECKS: check_adoption::StartChecks = check_adoption::StartChecks {
+    token_keys: kelson_member::server::check_token_keys,
+    data_directory: kelson_member::server::gather::refusal_before_claim,
+};
+
 static KELSON: Command = Command {
     synopsis: "[COMMAND] [flags]",
     about: "Without a command, start a member. For more, see `kelson help flags` and `kelson help COMMAND`.",
@@ -58,7 +63,10 @@ static KELSON: Command = Command {
         admin::auth::GROUP,
         admin::user::GROUP,
         admin::role::GROUP,
-        check_adoption::COMMAND,
+        Command {
+            run: |arguments, _| check_adoption::run(arguments, START_CHECKS),
+            ..check_adoption::COMMAND
+        },
         shadow::COMMAND,
         leave::COMMAND,
         snapshot::GROUP,
@@ -131,7 +139,9 @@ pub fn main() -> ExitCode {
         Some("etcd" | "kelson") => &words[1..],
         Some("etcdctl" | "etcdutl") => return execute_etcd_tool(&words[0]),
         Some(host_migration::script::COMMAND) => return host_migration::script::main(&words[1..]),
-        Some(host_migration::protocol::AGENT_COMMAND) => return host_migration::agent::main(&words[1..]),
+        Some(host_migration::protocol::AGENT_COMMAND) => {
+            return host_migration::agent::main(&words[1..], START_CHECKS);
+        }
         _ => &words[..],
     };
     let is_command = names_a_command(words);

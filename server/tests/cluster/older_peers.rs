@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_launcher::{Member, eventually, http};
 use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE};
-use kelson_member::frontend::status_page::REPORT_PATH;
+use kelson_member::frontend::status_page::page::REPORT_PATH;
 use kelson_proto::peer;
 use prost::Message;
 use serde_json::Value;

@@ -15,10 +15,10 @@ use kelson_member::base::key_text::printable;
 use kelson_member::base::runtime::Runtime;
 use kelson_member::base::secret;
 use kelson_member::config::flags::go_value::parse_duration;
+use kelson_member::config::srv;
 use kelson_member::config::tls::{KeyPairFiles, TlsSettings};
 use kelson_member::config::urls::Url;
 use kelson_member::security::tls::wrong_dates_in;
-use kelson_member::server::discovery::srv;
 
 /// Shortest interval of pings, as in gRPC's Go client. etcd closes a connection that pings more often than
 /// every 5 s.

@@ -19,7 +19,7 @@ use kelson_member::base::secret;
 use kelson_member::data::owner::follow_member;
 
 use crate::common::prompt::read_password;
-use kelson_member::security::auth::hash_password;
+use kelson_member::security::auth::password_hash::hash_password;
 use kelson_member::security::auth::root_reset::{RootReset, give_to_member};
 
 #[rustfmt::skip]

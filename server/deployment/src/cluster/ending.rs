@@ -15,7 +15,7 @@ use crate::setup::trust_log::{Change, Log};
 use kelson_commands::common::output::CommandError;
 use kelson_commands::diagnosis::doctor;
 use kelson_member::base::pem::{self, Kind};
-use kelson_member::frontend::status_page::problems;
+use kelson_member::frontend::status_page::problem;
 use kelson_member::frontend::status_page::report::Report;
 use kelson_member::security::tls::certificate::fingerprint;
 use kelson_member::security::tls::expiry::FINGERPRINTS_MAX;
@@ -87,7 +87,7 @@ pub(super) fn unloaded_flag<'a>(member: &DesiredMember, report: &'a Report) -> O
 /// Waits while a member still reports the expiry of a certificate that the run has replaced. The doctor would
 /// otherwise advise the renewal that has just been done.
 pub(super) fn await_renewed_certificates(cluster: &mut Cluster, run_state: &RunState) {
-    let is_about_to_expire = |report: &Report, expiry_ms: u64| problems::expiry(report, expiry_ms).is_some();
+    let is_about_to_expire = |report: &Report, expiry_ms: u64| problem::expiry(report, expiry_ms).is_some();
     let has_outdated_advice = |cluster: &Cluster| {
         let reports = || cluster.sites.iter().filter_map(Site::report);
         let changed_sites = run_state.changed.iter().map(|index| &cluster.sites[*index]);
@@ -125,7 +125,7 @@ pub(super) fn await_renewed_certificates(cluster: &mut Cluster, run_state: &RunS
 
 fn has_expiring_client(report: &Report) -> bool {
     let mut clients = report.client_certificates.entries.iter();
-    clients.any(|client| problems::expiry(report, client.expiry_ms).is_some())
+    clients.any(|client| problem::expiry(report, client.expiry_ms).is_some())
 }
 
 /// Prints the doctor's findings about the members that run in `world`. A fault among them is no error.

@@ -15,7 +15,8 @@ use super::protocol::{Call, DATA, REPLY, Request};
 use super::{conversion, pod, system};
 use kelson_commands::backup::snapshot::read_users;
 use kelson_commands::common::output::say;
-use kelson_commands::migration::{check_adoption, leave};
+use kelson_commands::migration::check_adoption::{self, StartChecks};
+use kelson_commands::migration::leave;
 
 /// Longest call, in bytes. It has a bundle of CAs as a list of numbers.
 const CALL_BYTES_MAX: u64 = 16 << 20;
@@ -24,9 +25,9 @@ const LINE_BYTES: usize = 192 << 10;
 
 /// Carries out the operation that `words` name, or else the call on standard input. `users` prints the users
 /// of a stopped member, and `pod` is followed by an operation on a static pod.
-pub fn main(words: &[String]) -> ExitCode {
+pub fn main(words: &[String], start: StartChecks) -> ExitCode {
     let Some((operation, words)) = words.split_first() else {
-        return answer_call();
+        return answer_call(start);
     };
     let print_line = |text: String| match text.is_empty() {
         true => Ok(()),
@@ -47,11 +48,12 @@ pub fn main(words: &[String]) -> ExitCode {
     }
 }
 
-fn answer_call() -> ExitCode {
+fn answer_call(start: StartChecks) -> ExitCode {
     let mut line = String::new();
     let read = io::stdin().lock().take(CALL_BYTES_MAX).read_line(&mut line);
     let call = read.map_err(anyhow::Error::from).and_then(|_| Ok(serde_json::from_str::<Call>(&line)?));
-    let result = call.context("this command is only for 'kelson cluster'").and_then(carry_out);
+    let result =
+        call.context("this command is only for 'kelson cluster'").and_then(|call| carry_out(call, start));
     match result.transpose().map(reply) {
         Some(Err(_)) => ExitCode::FAILURE,
         _ => ExitCode::SUCCESS,
@@ -64,7 +66,7 @@ fn reply(result: anyhow::Result<Value>) -> io::Result<()> {
 }
 
 /// Returns the reply to `call`, unless that was printed already.
-fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
+fn carry_out(Call { options, request }: Call, start: StartChecks) -> anyhow::Result<Option<Value>> {
     let host = || Host::find(options.clone());
     let halted_host = || host().and_then(|host| host.finish_halt().map(|()| host));
     let reply = match request {
@@ -103,7 +105,7 @@ fn carry_out(Call { options, request }: Call) -> anyhow::Result<Option<Value>> {
         Request::RestoreApiServer => to_value(pod::restore_components()?),
         Request::CheckLeaveArguments(words) => to_value(leave::check_arguments(&words)?),
         Request::Inspect { flags, variables } => {
-            to_value(check_adoption::findings_without_hashes(&flags, &variables))
+            to_value(check_adoption::findings_without_hashes(&flags, &variables, start))
         }
         Request::ReadLog { data_dir, wal_dir } => {
             to_value(conversion::read_log(&data_dir, wal_dir.as_deref())?)

@@ -27,6 +27,10 @@ use crate::config::tls_policy::Policy;
 use crate::config::urls::Url;
 use crate::security::tls::peers::PeerTransport;
 
+/// The metadata with which a client of `Maintenance.Snapshot` accepts a snapshot that may lack acknowledged
+/// writes.
+pub const ALLOW_STALE: &str = "kelson-allow-stale";
+
 /// Largest response, in bytes. Source: etcd's client, which accepts all that gRPC can send.
 pub const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 

@@ -10,7 +10,3 @@ pub(crate) mod freshness;
 pub(crate) mod schedule;
 pub(crate) mod space;
 pub(crate) mod stream;
-
-/// The metadata with which a client of `Maintenance.Snapshot` accepts a snapshot that may lack acknowledged
-/// writes.
-pub const ALLOW_STALE: &str = "kelson-allow-stale";

@@ -19,6 +19,7 @@ pub mod manual;
 pub mod pem;
 pub mod platform;
 pub mod problem_kind;
+pub mod reply;
 pub mod runtime;
 pub mod secret;
 pub(crate) mod socket;

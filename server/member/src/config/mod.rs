@@ -17,9 +17,11 @@ pub mod flags;
 pub mod http;
 pub mod ids;
 pub mod inline_comments;
+pub mod limits;
 mod log;
 pub(crate) mod prefix_rules;
 pub(crate) mod self_add;
+pub mod srv;
 mod storage;
 #[cfg(test)]
 mod tests;

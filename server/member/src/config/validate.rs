@@ -23,7 +23,7 @@ use super::urls::Url;
 use super::{AutoCompaction, ClusterSettings, Config, Keepalive, Limits, Listen, MembershipSettings, log};
 use crate::base::encryption::KeySource;
 use crate::base::workers::WORKERS_MAX;
-use crate::rpc::response_budget::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
+use crate::config::limits::{RESPONSE_MEMORY_BYTES_DEFAULT, RESPONSE_MEMORY_BYTES_MIN};
 
 /// Longest election timeout, in milliseconds. Source: etcd `maxElectionMs`.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;

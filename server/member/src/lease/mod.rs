@@ -27,19 +27,11 @@ mod task;
 mod tests;
 mod wire;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 pub(crate) use self::checkpoints::BATCH_LEASES_MAX;
 pub use self::keeper::LeaseKeeper;
-
-/// Smallest TTL granted, in seconds: 1.5 election timeouts, rounded up, so that a lease outlives a leader
-/// change. Source: etcd `minTTL`.
-pub fn minimum_ttl(election_timeout: Duration) -> i64 {
-    let seconds = election_timeout.as_millis().saturating_mul(3).div_ceil(2 * 1000);
-    i64::try_from(seconds).unwrap_or(i64::MAX)
-}
+use crate::rpc::errors::ClientError;
 
 /// The result of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,4 +83,16 @@ pub struct LeaseCounts {
     pub renewed: u64,
     /// Leases that this member, as leader, expired.
     pub expired: u64,
+}
+
+impl From<LeaseError> for ClientError {
+    fn from(error: LeaseError) -> Self {
+        match error {
+            LeaseError::NoLeader => Self::NoLeader,
+            LeaseError::ApplyTimeout => Self::TimeoutWaitAppliedIndex,
+            LeaseError::Timeout => Self::Timeout,
+            LeaseError::NotPrimary => Self::NotPrimaryLessor,
+            LeaseError::Stopped => Self::Stopped,
+        }
+    }
 }

@@ -11,8 +11,6 @@ use kelson_raft::error::{ChangeError, LeaderCallError, ProposeError, ReadIndexEr
 use kelson_storage::error::{Denied, Rejected};
 use kelson_storage::mutant;
 
-use crate::lease::LeaseError;
-
 /// The text of the one error after which etcd's Go client sends a write again. It promises that the call has
 /// had no effect. Source: `isSafeRetryMutableRPC` in etcd's `client/v3/retry.go`.
 pub(crate) const NO_CONNECTION: &str = "there is no connection available";
@@ -414,18 +412,6 @@ impl From<ChangeError> for ClientError {
             ChangeError::Timeout => Self::Timeout,
             ChangeError::Stopped => Self::Stopped,
             other => Self::other(Code::FailedPrecondition, format!("etcdserver: {other}")),
-        }
-    }
-}
-
-impl From<LeaseError> for ClientError {
-    fn from(error: LeaseError) -> Self {
-        match error {
-            LeaseError::NoLeader => Self::NoLeader,
-            LeaseError::ApplyTimeout => Self::TimeoutWaitAppliedIndex,
-            LeaseError::Timeout => Self::Timeout,
-            LeaseError::NotPrimary => Self::NotPrimaryLessor,
-            LeaseError::Stopped => Self::Stopped,
         }
     }
 }

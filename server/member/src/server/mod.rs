@@ -104,6 +104,11 @@ pub enum ServerError {
     TaskPanicked,
 }
 
+/// Returns why a start would fail on the keys of `--auth-token`.
+pub fn check_token_keys(config: &Config) -> Option<String> {
+    Authenticator::new(&config.auth, None).err()
+}
+
 /// Runs a member until a signal stops it or it fails. It logs any failure, and returns the process's exit
 /// code.
 pub async fn run(config: Config) -> ExitCode {

@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
 use super::decision::Mark;
-use super::listeners::{self, Listeners};
+use super::listeners::Listeners;
 use super::plaintext_backups::{self, Withheld};
 use super::prepare::{Preparation, Prepared};
 use super::{Host, ServerError, plan};
@@ -35,6 +35,7 @@ use crate::frontend::net::lobby::{Lobby, Opening};
 use crate::import::adoption::etcd_paths;
 use crate::security::auth::Authenticator;
 use crate::security::tls::peers::PeerTransport;
+use crate::security::tls::setup;
 use crate::security::tls::{Acceptor, Rejections};
 
 /// A member that has its ports and serves metrics and probes, and has not opened its data yet.
@@ -110,7 +111,7 @@ impl Bound {
         for listener in with_http {
             accepting.spawn(lobby.clone().serve(listener, workers.pool().clone()));
         }
-        let transport = listeners::peers(config, &policy, rejections.clone())?;
+        let transport = setup::peers(config, &policy, rejections.clone())?;
         let bound = Self {
             authenticator,
             rejections,

@@ -21,7 +21,7 @@ use crate::common::connection;
 use crate::common::flag::{Flag, IDENTITY, KEYS};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
-use kelson_member::backup::ALLOW_STALE;
+use kelson_member::api::client::ALLOW_STALE;
 use kelson_member::backup::file::SnapshotFile;
 
 /// Time within which the first block must come. The member reads its whole database before that.

@@ -8,7 +8,7 @@ use super::finding::Finding;
 use super::finding::Severity::Advice;
 use super::sides::Side;
 use crate::diagnosis::status::client_certificates::in_use;
-use kelson_member::frontend::status_page::problems::expiry;
+use kelson_member::frontend::status_page::problem::expiry;
 
 /// Most certificates that get a finding of their own.
 const FINDINGS_MAX: usize = 10;

@@ -3,9 +3,9 @@
 use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::Advice;
+use kelson_member::frontend::status_page::problem::CLOCK_SKEW_MS_MAX;
 use kelson_member::frontend::status_page::report::Report;
 use kelson_member::frontend::status_page::units::seconds;
-use kelson_member::security::auth::CLOCK_SKEW_MS_MAX;
 
 const REMEDY: &str = "Synchronize the clocks with NTP. JWTs, certificates and the archive depend on them.";
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::finding::Finding;
 use kelson_member::base::problem_kind::ProblemKind;
-use kelson_member::frontend::status_page::problems::frequent_elections;
+use kelson_member::frontend::status_page::problem::frequent_elections;
 use kelson_member::frontend::status_page::report::{Problem, Report};
 
 /// The kinds of problem that [`merge`] ignores. A single report cannot tell who is at fault: if A cannot

@@ -19,8 +19,8 @@ use kelson_member::base::key_text::bounded;
 use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old};
 use kelson_member::config::urls::Url;
 use kelson_member::frontend::http::wait::Wait;
+use kelson_member::frontend::status_page::page::{LOGIN_PATH, REPORT_PATH};
 use kelson_member::frontend::status_page::report::{Failure, Login, Problem, Report, Session};
-use kelson_member::frontend::status_page::{LOGIN_PATH, REPORT_PATH};
 
 /// Largest response that is read, in bytes. A report has less than 2 MiB.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;

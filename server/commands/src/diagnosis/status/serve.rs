@@ -18,9 +18,9 @@ use tokio::task::JoinSet;
 
 use super::client::{Reports, parse};
 use crate::common::output::{CommandError, print};
+use kelson_member::base::reply::{Reply, not_found};
 use kelson_member::frontend::http::query::Query;
-use kelson_member::frontend::http::{Reply, not_found};
-use kelson_member::frontend::status_page::{REPORT_PATH, failure, file, json, parse_prefix, protect};
+use kelson_member::frontend::status_page::page::{REPORT_PATH, failure, file, json, parse_prefix, protect};
 
 /// Most connections that are served at once. The others wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;

@@ -6,7 +6,6 @@ pub mod hashes;
 mod members;
 mod peer;
 
-use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,10 +29,16 @@ use kelson_member::config::flags::releases::Release;
 use kelson_member::config::tls_policy::Policy;
 use kelson_member::import::adoption::{self, Source, V2_KEYS};
 use kelson_member::import::shadow_dir::ShadowDir;
-use kelson_member::security::auth::Authenticator;
 use kelson_member::security::tls::expiry;
 use kelson_member::security::tls::peers::PeerTransport;
-use kelson_member::server::{gather, listeners};
+use kelson_member::security::tls::setup;
+
+/// The checks of a start that only the member's own code can make. Each returns why the start would fail.
+#[derive(Clone, Copy)]
+pub struct StartChecks {
+    pub token_keys: fn(&Config) -> Option<String>,
+    pub data_directory: fn(&Config) -> Option<String>,
+}
 
 pub const COMMAND: Command = Command {
     name: "check-adoption",
@@ -44,7 +49,7 @@ pub const COMMAND: Command = Command {
             changes nothing, and exits 1 if it finds a problem. With --shadow-dir, it checks that copy too.",
     takes: Takes::Words,
     flags: &[],
-    run,
+    ..Command::GROUP
 };
 
 /// Free space that an adoption needs besides the size of etcd's database, in bytes: two WAL segments and a
@@ -96,10 +101,10 @@ struct Report {
     notes: Vec<String>,
 }
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+pub fn run(arguments: &Arguments, start: StartChecks) -> Result<(), CommandError> {
     let compares_hashes = true;
     let Report { findings, auth_warning, notes, .. } =
-        check(&arguments.operands, &arguments.environment, compares_hashes);
+        check(&arguments.operands, &arguments.environment, compares_hashes, start);
 
     for note in notes {
         print(&format!("{}\n", printable(&note)))?;
@@ -117,9 +122,13 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
 
 /// Returns the findings for the member with these flags and variables. The hashes are left to the caller,
 /// because each member's check would make all members scan their data.
-pub fn findings_without_hashes(arguments: &[String], environment: &[(String, String)]) -> Vec<Finding> {
+pub fn findings_without_hashes(
+    arguments: &[String],
+    environment: &[(String, String)],
+    start: StartChecks,
+) -> Vec<Finding> {
     let compares_hashes = false;
-    let report = check(arguments, environment, compares_hashes);
+    let report = check(arguments, environment, compares_hashes, start);
     let finding = |topic: &str, severity, text| Finding { topic: topic.to_owned(), severity, text };
     let mut findings = Vec::new();
     for (topic, problems) in report.findings {
@@ -149,7 +158,12 @@ fn render(findings: &Findings) -> String {
     lines.concat()
 }
 
-fn check(arguments: &[String], environment: &[(String, String)], compares_hashes: bool) -> Report {
+fn check(
+    arguments: &[String],
+    environment: &[(String, String)],
+    compares_hashes: bool,
+    start: StartChecks,
+) -> Report {
     let (config, problems) = flags::check(arguments, environment);
     let mut findings = vec![("flags", Some(problems))];
     let Some(config) = config else {
@@ -160,11 +174,11 @@ fn check(arguments: &[String], environment: &[(String, String)], compares_hashes
     let scratch = tempfile::tempdir();
     let mut expiries = Vec::new();
     let (transport, problems) = match &scratch {
-        Ok(scratch) => certificates(&config, scratch.path(), &mut expiries),
+        Ok(scratch) => certificates(&config, scratch.path(), start, &mut expiries),
         Err(error) => (None, vec![format!("cannot create a temporary directory: {error}")]),
     };
     findings.push((CERTIFICATES, Some([problems, expiries.clone()].concat())));
-    let (source, problems) = data(&config);
+    let (source, problems) = data(&config, start);
     findings.push(("data", Some(problems)));
     let source = source.as_ref();
     let survey = source.zip(transport).map(|(source, transport)| survey(source, &transport, compares_hashes));
@@ -208,17 +222,18 @@ fn auth_warning(source: &Source, release: Option<Release>) -> Option<String> {
 fn certificates(
     config: &Config,
     scratch: &Path,
+    start: StartChecks,
     expiries: &mut Vec<String>,
 ) -> (Option<Arc<PeerTransport>>, Vec<String>) {
     let mut config = config.clone();
     config.data_dir = scratch.to_owned();
     config.auth.audit_log = None;
-    let mut problems: Vec<_> = Authenticator::new(&config.auth, None).err().into_iter().collect();
+    let mut problems: Vec<_> = (start.token_keys)(&config).into_iter().collect();
     let Ok((policy, _)) = Policy::new(&config.security.policy).map_err(|cause| problems.push(cause)) else {
         return (None, problems);
     };
-    let clients = listeners::client_acceptor(&config, &policy).map_err(|cause| problems.push(cause));
-    let peers = listeners::peers(&config, &policy, Arc::default()).map_err(|cause| problems.push(cause));
+    let clients = setup::client_acceptor(&config, &policy).map_err(|cause| problems.push(cause));
+    let peers = setup::peers(&config, &policy, Arc::default()).map_err(|cause| problems.push(cause));
     let peers = peers.ok().map(Arc::new);
     if let Some(peers) = &peers {
         let now = wall_time().as_secs().cast_signed();
@@ -230,8 +245,8 @@ fn certificates(
 }
 
 /// Reads etcd's files. Returns them if they are readable, and the problems.
-fn data(config: &Config) -> (Option<Source>, Vec<String>) {
-    if let Some(refusal) = gather::refusal_before_claim(config) {
+fn data(config: &Config, start: StartChecks) -> (Option<Source>, Vec<String>) {
+    if let Some(refusal) = (start.data_directory)(config) {
         return (None, vec![refusal]);
     }
     let (database, wal) = adoption::etcd_paths(config);

@@ -351,7 +351,7 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
             call.admit(Learner::Serves).await?;
             let request = call.request().await?;
             let allows_stale =
-                call.headers.get(crate::backup::ALLOW_STALE).is_some_and(|value| value == "true");
+                call.headers.get(crate::api::client::ALLOW_STALE).is_some_and(|value| value == "true");
             let (blobs, reservation) =
                 snapshot::snapshot(call.context.clone(), request, allows_stale).await?;
             let blobs = precheck::guard_stream(&call.context, &call.headers, Needs::Log, blobs);

@@ -15,7 +15,8 @@ use kelson_storage::store::outcome::Applied;
 use tokio::sync::oneshot;
 
 use super::{ServiceContext, quota};
-use crate::lease::{BATCH_LEASES_MAX, minimum_ttl};
+use crate::config::limits::minimum_ttl;
+use crate::lease::BATCH_LEASES_MAX;
 use crate::rpc::convert;
 use crate::rpc::errors::ClientError;
 use crate::security::auth::Identity;

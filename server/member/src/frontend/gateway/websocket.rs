@@ -34,7 +34,7 @@ use super::outbox::{Connection, LARGE_FRAME_BYTES, Outbox};
 use super::requests::Input;
 use super::responses::Piece;
 use super::{Gateway, GatewayBody, Session, boxed};
-use crate::frontend::http::plain_text;
+use crate::base::reply::plain_text;
 use crate::rpc::fairness::Flow;
 use crate::rpc::response_budget::Reservation;
 

@@ -10,8 +10,9 @@ use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Version, header};
 
-use super::{Reply, is_health_path, plain_text};
+use super::is_health_path;
 use crate::base::key_text::bounded;
+use crate::base::reply::{Reply, plain_text};
 use crate::config::http::{AllowList, HttpSettings};
 
 /// How a browser rates the relation between a page and the URL that it requests. A page cannot set it.

@@ -6,7 +6,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use super::{Reply, reply};
+use crate::base::reply::{Reply, reply};
 
 /// Returns a successful response with `text`, which is compressed if the `request` headers accept that.
 pub(super) fn negotiated(request: &HeaderMap, kind: HeaderValue, text: String) -> Reply {

@@ -9,7 +9,7 @@ use kelson_storage::command::AlarmKind;
 use super::counters::Counters;
 use super::member::Member;
 use super::query::Query;
-use super::{Reply, TEXT_PLAIN, plain_text, reply};
+use crate::base::reply::{Reply, TEXT_PLAIN, plain_text, reply};
 
 /// The body of a successful `/health`.
 pub(super) const HEALTHY: &str = r#"{"health":"true","reason":""}"#;

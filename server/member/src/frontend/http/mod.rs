@@ -19,9 +19,7 @@ pub mod wait;
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::Full;
+use http::{HeaderValue, Method, Request, StatusCode, header};
 use kelson_raft::node::Node;
 use parking_lot::Mutex;
 
@@ -31,13 +29,11 @@ use self::member::{Member, Starting};
 use self::query::Query;
 use self::variables::Variables;
 use self::wait::{Reason, Wait};
+use crate::base::reply::{Reply, TEXT_PLAIN, not_found, plain_text, reply};
 use crate::base::version::SERVER_VERSION;
 use crate::frontend::metrics::Services;
 use crate::security::auth::policy;
 use crate::security::tls::Certificates;
-
-/// An answer with its whole body.
-pub type Reply = Response<Full<Bytes>>;
 
 /// The set of endpoints that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,26 +220,6 @@ enum Route {
     Probe(Probe),
     Version,
     Variables,
-}
-
-const TEXT_PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
-
-pub(crate) fn reply(status: StatusCode, content_type: HeaderValue, body: impl Into<Bytes>) -> Reply {
-    let mut reply = Response::new(Full::new(body.into()));
-    *reply.status_mut() = status;
-    reply.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    reply
-}
-
-/// Plain text that browsers must not take for anything else, as Go's `http.Error` sends it.
-pub(crate) fn plain_text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
-    let mut reply = reply(status, TEXT_PLAIN, body);
-    reply.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    reply
-}
-
-pub fn not_found() -> Reply {
-    plain_text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
 fn method_not_allowed() -> Reply {

@@ -3,7 +3,7 @@
 
 use http::{HeaderValue, StatusCode, Uri, header};
 
-use super::Reply;
+use crate::base::reply::Reply;
 
 /// Returns the redirect for `uri`, or `None` if its path is canonical. Code 307 keeps the method and the
 /// body.

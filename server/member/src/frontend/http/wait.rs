@@ -4,7 +4,7 @@
 use http::{HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use super::{Reply, reply};
+use crate::base::reply::{Reply, reply};
 
 /// The page of the manual that lists the reasons.
 pub const LINK: &str = "docs/monitoring.md#a-member-that-waits";

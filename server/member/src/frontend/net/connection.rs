@@ -279,7 +279,7 @@ impl<G: Grpc> Site<G> {
                     None => web::answer_endpoint(endpoints, *surface, &request).await,
                 }
             }
-            (None, _) => crate::frontend::http::not_found(),
+            (None, _) => crate::base::reply::not_found(),
         };
         reply.map(|body| EitherBody::Left(SiteBody::Plain(body)))
     }

@@ -24,10 +24,11 @@ use super::head;
 use super::listener::{Accepted, Established, Listener};
 use super::stream::Stream;
 use super::web::Web;
+use crate::base::reply::Reply;
 use crate::base::workers::Pool;
 use crate::config::http::HttpSettings;
 use crate::frontend::http::access::{self, Arrival};
-use crate::frontend::http::{Endpoints, Reply, Surface, is_health_path};
+use crate::frontend::http::{Endpoints, Surface, is_health_path};
 use crate::frontend::status_page;
 
 /// Most bytes that are read from a held connection, in order to notice its end.

@@ -6,10 +6,11 @@ use http::{Method, Request, Response};
 
 use super::request_body::RequestBody;
 use crate::api::router::Router;
+use crate::base::reply::Reply;
 use crate::config::http::HttpSettings;
 use crate::frontend::gateway::{self, Gateway, GatewayBody, Session};
 use crate::frontend::http::access::{self, Arrival};
-use crate::frontend::http::{Endpoints, Reply, Surface, path};
+use crate::frontend::http::{Endpoints, Surface, path};
 use crate::frontend::status_page::{self, StatusPage};
 use crate::security::tls::Certificates;
 

@@ -2,20 +2,15 @@
 //!
 //! | file | role |
 //! |---|---|
-//! | `assets/` | the page, as plain HTML, CSS and JavaScript modules |
-//! | [`report`] | the JSON document |
 //! | `collect.rs`, `problems.rs`, `breakdown.rs` | building the document; its list of problems; its tables by prefix |
 //! | `restart.rs` | test dials and flawed certificates, which show whether a restart would work |
-//! | [`units`] | sizes and durations as text |
 //! | `history.rs`, `samples.rs` | the task that samples request counters, and the keys that are written and read |
-//!
-//! The files hold no data, so they are public. No response has CORS headers, whatever `--cors` allows: a
-//! browser presents its client certificate on behalf of any page, so another origin must not be able to read
-//! the result.
 
 mod breakdown;
 mod collect;
 mod history;
+pub mod page;
+pub mod problem;
 pub mod problems;
 mod quorum;
 pub mod report;
@@ -28,62 +23,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
 use kelson_proto::etcdserverpb::AuthenticateRequest;
-use serde::Serialize;
 
 use self::history::History;
-use self::report::{Failure, Login, Session};
+use self::page::{LOGIN_PATH, REPORT_PATH, failure, file, json, parse_prefix, protect, with_header};
+use self::report::{Login, Session};
 use crate::api::router::Router;
-use crate::base::key_text;
-use crate::base::manual::MANUAL_URL;
+use crate::base::reply::{Reply, not_found};
 use crate::config::Config;
 use crate::frontend::http::query::Query;
 use crate::frontend::http::wait::Wait;
-use crate::frontend::http::{Reply, not_found, reply};
 use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::{Peer, policy};
 use crate::security::tls::Certificates;
 
-/// The path of the [`report::Report`].
-pub const REPORT_PATH: &str = "/status/json";
-/// The path that exchanges a [`Login`] for a [`Session`].
-pub const LOGIN_PATH: &str = "/status/login";
-
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-
-/// The path, content type and content of each file.
-const FILES: [(&str, &str, &str); 11] = [
-    ("/status", "text/html; charset=utf-8", include_str!("assets/index.html")),
-    ("/status/style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
-    ("/status/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
-    ("/status/api.js", SCRIPT, include_str!("assets/api.js")),
-    ("/status/app.js", SCRIPT, include_str!("assets/app.js")),
-    ("/status/chart.js", SCRIPT, include_str!("assets/chart.js")),
-    ("/status/dom.js", SCRIPT, include_str!("assets/dom.js")),
-    ("/status/format.js", SCRIPT, include_str!("assets/format.js")),
-    ("/status/prefix.js", SCRIPT, include_str!("assets/prefix.js")),
-    ("/status/verdict.js", SCRIPT, include_str!("assets/verdict.js")),
-    ("/status/views.js", SCRIPT, include_str!("assets/views.js")),
-];
-
-/// The headers of every response. Trusted Types make the browser refuse any assignment of a string as markup.
-const HEADERS: [(&str, &str); 5] = [
-    (
-        "content-security-policy",
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-         base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
-    ),
-    ("cross-origin-resource-policy", "same-origin"),
-    ("x-content-type-options", "nosniff"),
-    ("referrer-policy", "no-referrer"),
-    ("cache-control", "no-store"),
-];
-
-/// Longest prefix that can be requested, in bytes. Each row of the response repeats it.
-const PREFIX_BYTES_MAX: usize = 1024;
 /// Largest body of a login, in bytes: twice the longest user name.
 const LOGIN_BYTES_MAX: usize = 64 * 1024;
 /// Time for the body of a login to arrive.
@@ -92,23 +48,6 @@ const LOGIN_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Whether `path` is the page's, or below it.
 pub(crate) fn owns(path: &str) -> bool {
     path == "/status" || path.starts_with("/status/")
-}
-
-/// Responds with the page's file at `path`.
-pub fn file(path: &str) -> Reply {
-    if path == "/status/" {
-        let mut redirect = with_header(Reply::default(), header::LOCATION, "../status");
-        *redirect.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-        return redirect;
-    }
-    let Some(&(_, kind, text)) = FILES.iter().find(|(known, ..)| *known == path) else {
-        return not_found();
-    };
-    let content = match path {
-        "/status" => Bytes::from(text.replace("{MANUAL_URL}", MANUAL_URL)),
-        _ => Bytes::from(text),
-    };
-    reply(StatusCode::OK, HeaderValue::from_static(kind), content)
 }
 
 /// Responds to a request for a path that the page [`owns`], while the member does not serve yet.
@@ -130,23 +69,6 @@ fn refuse_route(method: &Method, path: &str) -> Option<Reply> {
         let refusal = failure(StatusCode::METHOD_NOT_ALLOWED, "method not allowed");
         with_header(refusal, header::ALLOW, allowed)
     })
-}
-
-/// Returns the bytes of a `prefix` in a request, or why it is refused.
-pub fn parse_prefix(prefix: &str) -> Result<Vec<u8>, String> {
-    match key_text::unescape(prefix) {
-        Some(prefix) if prefix.len() <= PREFIX_BYTES_MAX => Ok(prefix),
-        Some(_) => Err(format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")),
-        None => Err(r"in a prefix, a backslash must begin \\ or \xNN".to_owned()),
-    }
-}
-
-/// Adds the headers that keep other origins and injected markup out.
-pub fn protect(mut response: Reply) -> Reply {
-    for (name, value) in HEADERS {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
-    }
-    response
 }
 
 /// The status page of one member.
@@ -267,21 +189,4 @@ fn refusal(error: &ClientError) -> Reply {
         _ if error.code() == Code::ResourceExhausted => failure(StatusCode::TOO_MANY_REQUESTS, error.text()),
         _ => failure(StatusCode::SERVICE_UNAVAILABLE, error.text()),
     }
-}
-
-/// Responds with a [`Failure`].
-pub fn failure(status: StatusCode, error: &str) -> Reply {
-    json(status, &Failure { error: error.to_owned() })
-}
-
-/// Responds with `document`.
-pub fn json(status: StatusCode, document: &impl Serialize) -> Reply {
-    let json = serde_json::to_string(document).expect("the documents have no map and no custom serializer");
-    let body = format!("{}\n", crate::base::escape::json_for_terminal(&json));
-    reply(status, HeaderValue::from_static("application/json"), body)
-}
-
-fn with_header(mut reply: Reply, name: HeaderName, value: &'static str) -> Reply {
-    reply.headers_mut().insert(name, HeaderValue::from_static(value));
-    reply
 }

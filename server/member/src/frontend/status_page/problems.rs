@@ -1,18 +1,16 @@
 //! Decides what in a report needs attention, so that the page, `kelson status` and `kelson doctor` agree. The
 //! alert rules in `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
-use std::time::Duration;
-
 use kelson_raft::space::QUOTA_ROOM_PERCENT;
 use kelson_storage::disk::DiskSpace;
 
-use super::report::{Alarm, Election, FlawedRule, Member, PrefixQuota, Problem, ProblemParts, Report};
+use super::problem::{NearExpiry, expiry, frequent_elections};
+use super::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, Report};
 use super::units::{bytes, micros, percent, seconds};
 use crate::api::services::{ServiceContext, volumes};
 use crate::archive::deletion::is_lock;
 use crate::archive::member::Task;
 use crate::base::dial_cause::Cause;
-use crate::base::elections::is_recent_failover;
 use crate::base::problem_kind::{
     DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY,
 };
@@ -24,8 +22,6 @@ const NEAR_QUOTA_SECONDS: u64 = 3600;
 /// Number of entries from which a member's lag is a problem. A healthy member is behind by the entries in
 /// flight.
 const LAG_ENTRIES: u64 = 1000;
-/// Number of unplanned elections within 15 minutes that are a problem.
-const ELECTIONS: usize = 4;
 /// Number of backup intervals without a backup that are a problem.
 const BACKUP_INTERVALS: u64 = 2;
 /// Age of the newest restorable time from which it is a problem, in seconds. An idle cluster archives each
@@ -34,9 +30,6 @@ const ARCHIVE_SECONDS: u64 = 300;
 /// Median fsync latency from which a disk is slow, in microseconds: the default heartbeat interval, and
 /// several times what a rotating disk takes.
 const SLOW_FSYNC_US: u64 = 100_000;
-/// Remaining validity below which a certificate is a problem: 28 days. Tools usually renew a 90-day
-/// certificate with 30 days left, so a longer time would report a rotation that works.
-const EXPIRY_SECONDS: u64 = 28 * 24 * 3600;
 
 /// Returns the problems that `report` shows, in the order of [`sort`].
 pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
@@ -118,55 +111,6 @@ pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
             "Another cluster has replaced the voters of this replica, so it refuses reads and watches.";
         report.problems.push(Problem::new(ProblemKind::Superseded, member_id, text));
     }
-}
-
-impl Problem {
-    /// Returns a problem with the severity, the remedy and the link of its `kind`. `member_id` is the member
-    /// at fault.
-    pub(super) fn new(kind: ProblemKind, member_id: Option<&str>, symptom: impl Into<String>) -> Self {
-        let problem = Self {
-            is_critical: kind.is_critical(),
-            parts: ProblemParts { symptom: symptom.into(), ..ProblemParts::default() },
-            kind: kind.name().to_owned(),
-            member_id: member_id.map(str::to_owned),
-            ..Self::default()
-        };
-        problem.complete()
-    }
-
-    /// As [`Problem::new`], for a symptom that names the member at fault.
-    fn about(kind: ProblemKind, member_id: &str, symptom: String) -> Self {
-        let mut problem = Self::new(kind, Some(member_id), symptom);
-        problem.parts.names_member = true;
-        problem
-    }
-
-    /// Makes advice a critical fault if `is_critical` is set.
-    pub(super) fn critical_if(self, is_critical: bool) -> Self {
-        Self { is_critical, ..self }.complete()
-    }
-
-    fn with_remedy(mut self, remedy: &str) -> Self {
-        self.parts.remedy = Some(remedy.to_owned());
-        self.complete()
-    }
-}
-
-/// Returns the problem that the leader keeps changing, according to the elections in `report`.
-pub fn frequent_elections(report: &Report) -> Option<Problem> {
-    let is_unplanned = |election: &&Election| {
-        let age = Duration::from_millis(report.time_ms.saturating_sub(election.time_ms));
-        is_recent_failover(&election.reason, election.former_leader_id.is_some(), age)
-    };
-    let unplanned: Vec<_> = report.elections.iter().filter(is_unplanned).collect();
-    (unplanned.len() >= ELECTIONS).then(|| {
-        let text = format!(
-            "The leader has changed {} times in 15 minutes; the last time: {}.",
-            unplanned.len(),
-            unplanned[0].text
-        );
-        Problem::new(ProblemKind::Elections, None, text)
-    })
 }
 
 fn alarm(report: &Report, alarm: &Alarm) -> Problem {
@@ -298,23 +242,6 @@ fn one_way_links(report: &Report) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// The expiry of a certificate that is near or past.
-pub struct NearExpiry {
-    /// A phrase such as "expires in 3 days" or "expired 5 min ago".
-    pub when: String,
-    has_expired: bool,
-}
-
-/// Describes `expiry_ms` as of the time of `report`. Returns `None` if it is far in the future.
-pub fn expiry(report: &Report, expiry_ms: u64) -> Option<NearExpiry> {
-    let distance = expiry_ms.abs_diff(report.time_ms) / 1000;
-    if expiry_ms < report.time_ms {
-        return Some(NearExpiry { when: format!("expired {} ago", seconds(distance)), has_expired: true });
-    }
-    (distance < EXPIRY_SECONDS)
-        .then(|| NearExpiry { when: format!("expires in {}", seconds(distance)), has_expired: false })
-}
-
 fn peer_certificate(report: &Report, member: &Member, name: &str) -> Option<Problem> {
     let NearExpiry { when, has_expired } = expiry(report, member.certificate_expiry_ms?)?;
     let text = format!("A certificate of member {name} {when}.");
@@ -419,6 +346,7 @@ fn archive(report: &Report) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::report::Election;
     use super::super::report::{Archive, Certificate, Link, Quotas, Row, Stall};
     use super::*;
 

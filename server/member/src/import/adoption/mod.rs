@@ -38,8 +38,8 @@ use self::swap::Swap;
 use super::unusable;
 use crate::base::blocking::spawn_blocking;
 use crate::config::Config;
+use crate::config::limits::minimum_ttl;
 use crate::data::data_dir;
-use crate::lease::minimum_ttl;
 
 /// The warning for an etcd that has keys that an adoption leaves behind.
 pub const V2_KEYS: &str = "etcd's v2 store has keys, which are not converted; move them to the v3 API first";

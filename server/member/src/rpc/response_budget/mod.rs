@@ -23,16 +23,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::pool::{Pool, STALL_TIMEOUT};
+use crate::config::limits::RESPONSE_MEMORY_BYTES_DEFAULT;
 use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::fairness::{Flow, Waiter};
-
-/// The default of `--response-memory-bytes`. A streamed response reserves about 2 MiB whatever its length, so
-/// this admits about 300 of them concurrently.
-pub const RESPONSE_MEMORY_BYTES_DEFAULT: u64 = 1024 * 1024 * 1024;
-
-/// The smallest `--response-memory-bytes`: enough for two streamed responses with records of the default
-/// maximum size.
-pub const RESPONSE_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// Maximum number of reads that run concurrently off the runtime; the others wait. Each may use an equal
 /// share of the scratch pool.

@@ -8,7 +8,7 @@ use kelson_storage::command::Command;
 use tracing::{info, warn};
 
 use super::new_token_key;
-use super::passwords::hash_password;
+use super::password_hash::hash_password;
 use crate::base::key_text::is_printable;
 use crate::base::secret;
 use crate::config::Config;

@@ -9,6 +9,7 @@
 pub(crate) mod audit;
 pub(crate) mod enable;
 mod now;
+pub mod password_hash;
 mod passwords;
 mod peer;
 pub(crate) mod policy;
@@ -24,9 +25,9 @@ use kelson_storage::auth::{Actor, Auth};
 
 use self::audit::AuditLog;
 pub(crate) use self::now::Now;
-pub use self::passwords::{Passwords, hash_password};
+pub use self::passwords::Passwords;
 pub(crate) use self::peer::Peer;
-pub use self::time_exchange::{CLOCK_SKEW_MS_MAX, TimeExchange};
+pub use self::time_exchange::TimeExchange;
 use self::tokens::Established;
 pub(crate) use self::tokens::{Tokens, new_token_key};
 use crate::config::LogRotation;

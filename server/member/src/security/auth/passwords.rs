@@ -15,11 +15,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
-use crate::rpc::errors::{ClientError, Code};
+use super::password_hash::{PASSWORD_BYTES_MAX, check_length, hash_password};
+use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::{Gate, Slots, Waiter};
-
-/// bcrypt uses this many bytes of a password.
-const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Most hashes that are remembered, apart from those in use: twice the users that a cluster can have.
 const HASHES_MAX: usize = 64 * 1024;
@@ -138,21 +136,6 @@ impl Passwords {
         hashes.insert(hash.expose().into(), attempts.clone());
         attempts
     }
-}
-
-/// Returns a salted hash in the form that etcd writes. It blocks. `cost` must be within 4 to 31.
-pub fn hash_password(password: &str, cost: u32) -> Result<Secret, ClientError> {
-    check_length(password)?;
-    let hash = bcrypt::hash_with_result(password, cost)
-        .map_err(|_| ClientError::other(Code::Internal, "bcrypt: cannot draw a salt"))?;
-    Ok(Secret::new(hash.format_for_version(bcrypt::Version::TwoA).as_bytes()))
-}
-
-fn check_length(password: &str) -> Result<(), ClientError> {
-    if password.len() > PASSWORD_BYTES_MAX {
-        return Err(ClientError::other(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -14,10 +14,8 @@ use tokio::time::Instant;
 
 use super::now::{Now, millis};
 use super::tokens::{TokenReport, Tokens};
+use crate::frontend::status_page::problem::CLOCK_SKEW_MS_MAX;
 
-/// Largest difference between two wall clocks that is not reported, in milliseconds. Source: etcd's
-/// `rafthttp/probing_status.go`.
-pub const CLOCK_SKEW_MS_MAX: u64 = 1000;
 /// Time for which a measurement counts. Members exchange reports once a second.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(5);
 /// Least time between two log lines about one peer.

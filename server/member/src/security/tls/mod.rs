@@ -32,6 +32,7 @@ mod revocation;
 mod revoked_peers;
 mod san;
 mod self_signed;
+pub mod setup;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod trust;

@@ -2,7 +2,7 @@
 //! discovery protocol (`service.rs`).
 
 mod service;
-pub mod srv;
+mod srv;
 
 use crate::config::discovery::Discovery;
 use crate::config::{ClusterSettings, Config};

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::base::blocking::spawn_blocking;
-use crate::base::socket::dns;
 use crate::config::Config;
+use crate::config::srv::look_up;
 use crate::config::urls::{Url, same_endpoints};
 use crate::server::decision::RESOLVE_TIMEOUT;
 
@@ -34,27 +34,6 @@ pub(super) async fn members(config: &Config, domain: &str, suffix: &str) -> Resu
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Returns the URLs in the SRV records of `service`, with TLS and then without, and the failures of the two
-/// queries.
-pub async fn look_up(service: &str, suffix: &str, domain: &str) -> Result<(Vec<Url>, Vec<String>), String> {
-    let (mut urls, mut failures) = (Vec::new(), Vec::new());
-    for (scheme, ssl) in [("https", "-ssl"), ("http", "")] {
-        let name = format!("_{service}{ssl}{suffix}._tcp.{domain}");
-        let targets = dns::services(&name).await.unwrap_or_else(|error| {
-            failures.push(format!("error querying DNS SRV records for {name}: {error}"));
-            Vec::new()
-        });
-        // The target `.` says that there is no such service (RFC 2782).
-        for dns::Target { host, port } in targets.into_iter().filter(|target| !target.host.is_empty()) {
-            if host.contains([',', '=']) {
-                return Err(format!("{name} has the invalid target {host:?}"));
-            }
-            urls.push(Url::parse(&format!("{scheme}://{host}:{port}"))?);
-        }
-    }
-    Ok((urls, failures))
 }
 
 /// Calls `look_up`, and calls it again if only one of its queries has succeeded. The name server may have
