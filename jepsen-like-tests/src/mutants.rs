@@ -180,7 +180,7 @@ pub const MUTANTS: &[Mutant] = &[
     by(
         "timeout-as-failure",
         "a timeout is reported as a definite failure",
-        tests("kelson_member", "rpc::errors::"),
+        tests("kelson_shared", "rpc::errors::"),
         20,
     ),
     by("snapshot-without-leases", "a snapshot lacks leases", tests("kelson_storage", "snapshot::tests"), 20),

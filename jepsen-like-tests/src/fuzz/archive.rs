@@ -17,7 +17,7 @@ pub(super) fn read(bytes: &[u8]) {
         let snapshot = Database::open(&ReadOnlyDisk::with_file(name, file)?, name)?;
         anyhow::Ok(Merge::new(&snapshot, tempfile::tempfile()?, Arc::new(|_, _| true), &mut |_| ())?)
     };
-    kelson_member::archive::testing::read_anything(bytes, empty().expect("temporary files work"));
+    kelson_archive::testing::read_anything(bytes, empty().expect("temporary files work"));
 }
 
 fn empty_buckets(mut writer: Writer<impl Write>) -> std::io::Result<kelson_storage::bbolt::Layout> {

@@ -1,6 +1,6 @@
 //! The target for certificate chains, which any client can send before it is authenticated.
 
-use kelson_member::security::tls::testing::{check_chain, valid_chain};
+use kelson_shared::tls::testing::{check_chain, valid_chain};
 
 use super::Input;
 

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kelson_member::rpc::convert;
-use kelson_member::rpc::errors::ClientError;
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::codec::encode_batch;
 use kelson_storage::command::{Command, CommandId, Proposal};
 use kelson_storage::disk::Disk;
@@ -16,8 +16,7 @@ use kelson_storage::store::{ApplySink, ReadError, Store, StoreOptions};
 use kelson_storage::testing::FaultyDisk;
 
 use super::{Input, requests};
-use crate::history::convert as recorded;
-use crate::history::{Blob, Range, Request, Response};
+use crate::history::{Blob, Range, Request, Response, convert as recorded};
 use crate::model::{self, Model, Rejected};
 
 /// Requests of one run.

@@ -9,10 +9,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kelson_member::api::router::{Router, testing};
-use kelson_member::rpc::errors::ClientError;
-use kelson_member::rpc::grpc::encode::ReplyBody;
+use kelson_member::testing::{ReplyBody, Router, calls};
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::errors::ClientError;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use prost::DecodeError;
@@ -28,7 +27,7 @@ pub struct Connection {
     /// The common name of the client's certificate.
     pub user: &'static str,
     /// The member's end; `None` if each request counts as a connection of its own.
-    pub link: Option<testing::Link>,
+    pub link: Option<calls::Link>,
     /// How long the client leaves a response unread, which keeps its memory reserved.
     pub read_delay: Duration,
     /// Whether requests carry the metadata of etcd's Go client, so that a member which is unable to serve
@@ -53,7 +52,7 @@ impl Service<http::Request<tonic::body::Body>> for Connection {
         }
         match &self.link {
             Some(link) => link.carry(&mut request),
-            None => testing::present_certificate(&mut request, self.user),
+            None => calls::present_certificate(&mut request, self.user),
         }
         let (response, read_delay) = (self.router.call(request), self.read_delay);
         Box::pin(async move {

@@ -8,10 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kelson_member::api::router::{Router, testing};
-use kelson_member::api::services::{Limits, ServiceContext};
-use kelson_member::lease::LeaseKeeper;
-use kelson_member::watch::{WatchHub, WatchOptions};
+use kelson_member::testing::{LeaseKeeper, Limits, Router, ServiceContext, WatchHub, WatchOptions, calls};
 use kelson_raft::config::{BootstrapMember, NodeConfig, RecoveryRevision};
 use kelson_raft::environment::Environment;
 use kelson_raft::node::Node;
@@ -477,7 +474,7 @@ impl Cluster {
         };
         let seed = self.inner.random.lock().number();
         let (context, mut faults) =
-            testing::context_with_certificate_auth(node.clone(), hub, leases, limits, seed);
+            calls::context_with_certificate_auth(node.clone(), hub, leases, limits, seed);
         context.set_response_memory_bytes(self.inner.plan.response_memory_bytes);
         // Owned by this future, so that they end with the life.
         let tasks = executor.tasks();
@@ -495,7 +492,7 @@ impl Cluster {
         }
         if let Some(spaces) = self.inner.spaces.get() {
             let context = context.acting_for(Actor::named(ROOT));
-            tasks.spawn(testing::keep_space(context, spaces.setup.compacts_near_quota));
+            tasks.spawn(calls::keep_space(context, spaces.setup.compacts_near_quota));
         }
         // Only membership changes depend on names.
         if self.inner.plan.changes_members() {

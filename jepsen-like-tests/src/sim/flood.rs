@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_member::api::router::testing::Link;
-use kelson_member::rpc::errors::ClientError;
+use kelson_member::testing::calls::Link;
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::runtime::executor::Executor;
+use kelson_shared::rpc::errors::ClientError;
 use pb::kv_client::KvClient;
 use tokio::time::{Instant, sleep, timeout};
 

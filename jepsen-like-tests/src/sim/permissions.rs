@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_member::api::services::ServiceContext;
-use kelson_member::rpc::errors::ClientError;
+use kelson_member::testing::ServiceContext;
 use kelson_proto::{authpb, etcdserverpb as pb};
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{AuthChange, ROOT};
 use kelson_storage::command::Command;
 use kelson_storage::testing::Random;

@@ -6,8 +6,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use kelson_member::config::limits::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_raft::config::LeaderPriority;
+use kelson_shared::config::limits::RESPONSE_MEMORY_BYTES_DEFAULT;
 use kelson_storage::background::IndexFilePolicy;
 use kelson_storage::testing::Random;
 

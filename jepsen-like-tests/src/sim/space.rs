@@ -11,8 +11,8 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kelson_member::rpc::errors::ClientError;
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::ROOT;
 use kelson_storage::command::Range;
 use kelson_storage::error::Fault;

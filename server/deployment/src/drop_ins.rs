@@ -2,7 +2,7 @@
 //!
 //! The script receives these values as shell variables, so that each name and each text is defined once.
 
-use kelson_member::base::escape::shell_word;
+use kelson_shared::base::escape::shell_word;
 
 /// The directory of the administrator's units and drop-ins.
 pub(crate) const UNITS: &str = "/etc/systemd/system";

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use kelson_member::rpc::convert::range_reply;
-use kelson_member::rpc::grpc::encode::encode;
+use kelson_member::testing::encode;
 use kelson_proto::{etcdserverpb as pb, mvccpb};
+use kelson_shared::rpc::convert::range_reply;
 use kelson_storage::mvcc::range::RangeResult;
 use prost::Message;
 

@@ -4,7 +4,7 @@
 #![allow(missing_docs, reason = "a benchmark")]
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use kelson_member::watch::testing::fan_out::FanOut;
+use kelson_member::testing::watch::fan_out::FanOut;
 
 const VALUE_BYTES: usize = 256;
 /// As many streams as a few apiservers open.

@@ -32,20 +32,18 @@
 //! Rejections (deterministic) and refusals (transient) reach the client as a [`rpc::errors::ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
 
-#![warn(unreachable_pub)]
+// Without that feature, the items that `testing` exports are unreachable.
+#![cfg_attr(feature = "testing", warn(unreachable_pub))]
 #![allow(missing_docs, reason = "an item is public only because another crate of the program uses it")]
 
-pub mod api;
-pub mod archive;
-pub mod backup;
-pub mod base;
-pub mod config;
-pub mod data;
-pub mod frontend;
-pub mod import;
-pub mod lease;
+mod api;
+mod backup;
+mod frontend;
+mod lease;
 pub mod logging;
-pub mod rpc;
-pub mod security;
+mod rpc;
+mod security;
 pub mod server;
-pub mod watch;
+#[cfg(feature = "testing")]
+pub mod testing;
+mod watch;

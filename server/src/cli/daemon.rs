@@ -2,18 +2,20 @@
 
 use std::process::ExitCode;
 
-use super::EXIT_SYNTAX;
 use kelson_commands::common::command::Command;
 use kelson_commands::common::output::{print, say};
 use kelson_deployment::pod_launch::Launch;
-use kelson_member::base::descriptors;
-use kelson_member::base::runtime::Runtime;
-use kelson_member::config::diagnostics::Note;
-use kelson_member::config::flags::usage;
-use kelson_member::config::{self, Config, Ending, LogSettings, inline_comments};
-use kelson_member::data::owner::follow_member;
 use kelson_member::logging::{self, FATAL};
 use kelson_member::server;
+use kelson_shared::base::descriptors;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::config;
+use kelson_shared::config::diagnostics::Note;
+use kelson_shared::config::flags::usage;
+use kelson_shared::config::{Config, Ending, LogSettings, inline_comments};
+use kelson_shared::data::owner::follow_member;
+
+use super::EXIT_SYNTAX;
 
 /// `program` has the commands that `--help` lists.
 pub(super) fn run(arguments: &[String], environment: &[(String, String)], program: &Command) -> ExitCode {

@@ -25,15 +25,16 @@ use kelson_commands::diagnosis::{doctor, status};
 use kelson_commands::migration::{check_adoption, leave, shadow};
 use kelson_commands::offline;
 use kelson_deployment::{cluster, host_migration, setup, shrink};
-use kelson_member::base::key_text::printable;
-use kelson_member::config::flags::{self, usage};
+use kelson_shared::base::key_text::printable;
+use kelson_shared::config::flags;
+use kelson_shared::config::flags::usage;
 
 /// Exit code of a command line that cannot be read. Source: Go's `flag` package.
 const EXIT_SYNTAX: u8 = 2;
 
 const START_CHECKS: check_adoption::StartChecks = check_adoption::StartChecks {
     token_keys: kelson_member::server::check_token_keys,
-    data_directory: kelson_member::server::gather::refusal_before_claim,
+    data_directory: kelson_member::server::refusal_before_claim,
 };
 
 static KELSON: Command = Command {

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use super::*;
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::connection;
+
+use super::*;
 
 fn all(command: &'static Command) -> Vec<&'static Command> {
     command.subcommands().iter().flat_map(all).chain([command]).collect()
@@ -20,7 +21,7 @@ fn parse(line: &str, environment: &[(&str, &str)]) -> (&'static str, Arguments) 
 }
 
 fn endpoints(line: &str, environment: &[(&str, &str)]) -> String {
-    kelson_member::config::urls::join(&connection::access(&parse(line, environment).1).unwrap().endpoints)
+    kelson_shared::config::urls::join(&connection::access(&parse(line, environment).1).unwrap().endpoints)
 }
 
 #[test]
@@ -50,7 +51,7 @@ fn a_flag_takes_a_value_in_all_commands_or_in_none() {
     assert_eq!(parse("--prefix /a status", &[]).1.text("prefix"), Some("/a"));
     assert_eq!(parse("get --prefix /a", &[]).1.operands, ["/a"]);
     for flag in flags.iter().filter(|flag| flag.name != "prefix") {
-        let of_server = kelson_member::config::flags::find(flag.name).map(|flag| flag.arity());
+        let of_server = kelson_shared::config::flags::find(flag.name).map(|flag| flag.arity());
         let arities = flags.iter().filter(|other| other.name == flag.name).map(|other| other.arity);
         assert!(arities.chain(of_server).all(|arity| arity == flag.arity), "{}", flag.name);
     }
@@ -89,8 +90,8 @@ fn a_members_command_line_names_no_command() {
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
 fn the_value_of_a_members_flag_may_be_the_name_of_any_command() {
-    for flag in kelson_member::config::flags::all()
-        .filter(|flag| flag.arity() == kelson_member::config::flags::parse::Arity::Valued)
+    for flag in kelson_shared::config::flags::all()
+        .filter(|flag| flag.arity() == kelson_shared::config::flags::parse::Arity::Valued)
     {
         for command in KELSON.subcommands() {
             let words = [format!("--{}", flag.name), command.name.to_owned()];

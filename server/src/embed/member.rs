@@ -5,14 +5,14 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use kelson_member::server::{self, Exit, Host};
 use kelson_raft::node::Node;
+use kelson_shared::config::Config;
 use kelson_storage::feature_level::FeatureLevel;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Error;
-use kelson_member::config::Config;
-use kelson_member::server::{self, Exit, Host};
 
 /// How long a stopping member waits for its node's threads, and then for its blocking calls.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);

@@ -27,11 +27,12 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use kelson_shared::config;
+use kelson_shared::config::{Config, Ending};
 use tempfile::TempDir;
 
 use self::member::Member;
 use self::port::Port;
-use kelson_member::config::{self, Config, Ending};
 
 /// The largest cluster. Each member takes three threads and two ports.
 pub const MEMBERS_MAX: usize = 9;

@@ -11,10 +11,10 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use kelson_shared::base::platform::platform;
 use socket2::{Domain, Socket, Type};
 
 use super::Error;
-use kelson_member::base::platform::platform;
 
 /// A reserved TCP port.
 #[derive(Debug)]

@@ -29,7 +29,7 @@ async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {
         };
         let build = if cfg!(debug_assertions) { "unoptimized" } else { "release" };
         assert_eq!(compiler, format!("none (Rust, {build} build)"));
-        assert_eq!(commit, kelson_member::base::version::KELSON_COMMIT);
+        assert_eq!(commit, kelson_shared::base::version::KELSON_COMMIT);
     }
 }
 

@@ -74,14 +74,14 @@ fn the_systemd_units_name_and_data_directory_yield_to_a_configuration_file() {
         let variables = unit.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
         let environment: Vec<_> =
             variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let config = kelson_member::config::Config::load(arguments, &environment, || None).unwrap().0;
+        let config = kelson_shared::config::Config::load(arguments, &environment, || None).unwrap().0;
         format!("{} {}", config.name, config.data_dir.display())
     };
     assert_eq!(settings(&[]), "%m /var/lib/kelson");
     assert_eq!(settings(&[format!("--config-file={}", deployed("kelson.yaml"))]), "%m /var/lib/kelson");
 
     let packaged = [format!("--config-file={}", deployed("kelson.yaml"))];
-    let (config, _) = kelson_member::config::Config::load(&packaged, &[], || None).unwrap();
+    let (config, _) = kelson_shared::config::Config::load(&packaged, &[], || None).unwrap();
     assert!(config.membership.strict_bootstrap);
 
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -25,7 +25,7 @@ const SHED_MESSAGE: &str = "connection limit reached, closing connections; look 
 
 fn start_limited(flags: &[String], environment: &[(&str, String)]) -> Daemon {
     // The tests themselves hold more connections than a default soft limit allows.
-    kelson_member::base::descriptors::start(0);
+    kelson_shared::base::descriptors::start(0);
     let mut command = command(flags);
     command.envs(environment.iter().cloned());
     let restrict = || {

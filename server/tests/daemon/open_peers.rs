@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_launcher::eventually;
-use kelson_member::config::tls::{KeyPairFiles, PolicySettings, TlsSettings, TlsVersion};
-use kelson_member::config::tls_policy::Policy;
-use kelson_member::security::tls::peers::PeerTransport;
 use kelson_raft::network::transport::{Reader, Transport, Writer};
+use kelson_shared::config::tls::{KeyPairFiles, PolicySettings, TlsSettings, TlsVersion};
+use kelson_shared::config::tls_policy::Policy;
+use kelson_shared::tls::peers::PeerTransport;
 use rustls_pki_types::UnixTime;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn the_help_text_becomes_sections_and_tagged_paragraphs() {
         assert_eq!(sections("  dev    Start.\n"), ".TP\n\\fBdev\\fR\n\\&Start.\n");
-        let page = sections(&kelson_member::config::flags::usage::usage());
+        let page = sections(&kelson_shared::config::flags::usage::usage());
         assert!(page.starts_with(".SH USAGE\n.TP\n\\fBkelson [flags]\\fR\n\\&Start a member.\n"), "{page}");
         assert!(page.contains(".TP\n\\fB\\-\\-name \\(aqdefault\\(aq\\fR\n"), "{page}");
     }

@@ -165,7 +165,7 @@ fn tarball(root: &Path, binary: &Binary, name: &str) -> Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use kelson_member::base::version::{KELSON_VERSION, SERVER_VERSION};
+    use kelson_shared::base::version::{KELSON_VERSION, SERVER_VERSION};
 
     #[test]
     fn the_deployment_files_name_the_image_of_this_version() {

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kelson_member::config::Config;
+use kelson_shared::config::Config;
 use tempfile::TempDir;
 
 use super::binary::{Binary, CRATE_NOTICES};

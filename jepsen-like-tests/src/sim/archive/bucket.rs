@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use kelson_member::archive::testing::Bucket;
+use kelson_archive::testing::Bucket;
 use kelson_storage::testing::Random;
 use parking_lot::Mutex;
 use tokio::time::sleep;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kelson_member::archive::testing::{Listed, Offer};
+use kelson_archive::testing::{Listed, Offer};
 use kelson_storage::testing::Random;
 
 use super::bucket::SimBucket;

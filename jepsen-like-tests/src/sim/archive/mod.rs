@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kelson_member::archive::testing;
+use kelson_archive::testing;
 use kelson_raft::environment::Observer;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::executor::{Executor, Tasks};

@@ -1,9 +1,10 @@
 //! [`Authors`]: the users whose changes `--by` selects.
 
+use kelson_shared::base::key_text::unescape;
+
 use crate::common::arguments::{Arguments, invalid};
 use crate::common::flag::Flag;
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::unescape;
 
 #[rustfmt::skip]
 pub(crate) const BY: Flag = Flag::value("by", "", "Select only the changes of this user, as `history` shows the name; - is a \

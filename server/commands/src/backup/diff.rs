@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kelson_member::base::key_text::printable;
+use kelson_shared::base::key_text::printable;
 use similar::{ChangeTag, TextDiff};
 
 use crate::common::flag::Flag;

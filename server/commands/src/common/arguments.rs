@@ -11,16 +11,16 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use kelson_shared::base::encryption::{KEY_FLAGS, KeySource};
+use kelson_shared::base::envelope::Identities;
+use kelson_shared::base::key_text::unescape;
+use kelson_shared::base::list::with_commas;
+use kelson_shared::config::flags::parse::{Arity, GrammarError};
+use kelson_shared::config::flags::{parse, quantity};
 use kelson_storage::encoding::Keyring;
 
 use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
-use kelson_member::base::encryption::{KEY_FLAGS, KeySource};
-use kelson_member::base::envelope::Identities;
-use kelson_member::base::key_text::unescape;
-use kelson_member::base::list::with_commas;
-use kelson_member::config::flags::parse::{self, Arity, GrammarError};
-use kelson_member::config::flags::quantity;
 
 /// A parsed command line. It has no `Debug`, because it can hold a password.
 pub struct Arguments {
@@ -76,7 +76,7 @@ fn word_count(flags: &[Flag], word: &str) -> Option<usize> {
 /// `-discovery-token`.
 fn detach(flags: &[Flag], word: &str) -> String {
     let name = word[1..].split('=').next().unwrap_or_default();
-    let is_long = find(flags, name).is_some() || kelson_member::config::flags::find(name).is_some();
+    let is_long = find(flags, name).is_some() || kelson_shared::config::flags::find(name).is_some();
     match word[1..].split_at_checked(1) {
         Some((letter, value)) if !is_long && find(flags, letter).is_some() => {
             format!("-{letter}={value}")

@@ -3,12 +3,12 @@
 use std::ops::Deref;
 use std::time::Duration;
 
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::rpc::client::{Access, Client, Reply, within};
 use tonic::{Response, Status};
 
 use crate::common::choice::Preference;
 use crate::common::session::{Failure, Session};
-use kelson_member::api::client::{Access, Client, Reply, within};
-use kelson_member::base::runtime::Runtime;
 
 /// A [`Session`] with a runtime of its own. Its calls block, and all go to the same member.
 pub struct Blocking {

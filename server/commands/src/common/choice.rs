@@ -11,6 +11,9 @@ use futures::stream::FuturesUnordered;
 use kelson_proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use kelson_proto::health::HealthCheckRequest;
 use kelson_proto::health::health_client::HealthClient;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Client, Dialer, cause, within};
+use kelson_shared::rpc::errors::ClientError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
@@ -18,9 +21,6 @@ use tonic::{Code, Request, Status};
 
 use crate::common::connection::{certificate_advice, is_refused, setup_mistake};
 use crate::common::rpc_status::{is_about_user, is_from_member, is_no_leader};
-use kelson_member::api::client::{Client, Dialer, cause, within};
-use kelson_member::config::urls::Url;
-use kelson_member::rpc::errors::ClientError;
 
 /// How long the earlier endpoints of the list may still respond after a later one has proved suitable.
 /// A frozen member delays a command by this much. A lower value would pass over a healthy member on another

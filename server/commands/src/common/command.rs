@@ -2,11 +2,12 @@
 
 use std::io::Write;
 
+use kelson_shared::config::flags::parse::{Arity, GrammarError};
+use kelson_shared::config::flags::suggest;
+
 use crate::common::arguments::{Arguments, without_password};
 use crate::common::flag::Flag;
 use crate::common::output::CommandError;
-use kelson_member::config::flags::parse::{Arity, GrammarError};
-use kelson_member::config::flags::suggest;
 
 /// Width of the help, in characters.
 const COLUMNS: usize = 110;

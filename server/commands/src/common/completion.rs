@@ -4,8 +4,10 @@
 //! Each script finds the command among the words before the cursor, and offers its subcommands or its flags.
 //! For all else it offers file names.
 
+use kelson_shared::config::flags;
+use kelson_shared::config::flags::parse::Arity;
+
 use crate::common::command::Command;
-use kelson_member::config::flags::{self, parse::Arity};
 
 /// The shells that have a script.
 pub const SHELLS: [&str; 3] = ["bash", "zsh", "fish"];

@@ -5,20 +5,20 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::base::secret;
+use kelson_shared::config::flags::go_value::parse_duration;
+use kelson_shared::config::srv;
+use kelson_shared::config::tls::{KeyPairFiles, TlsSettings};
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, Dialer};
+use kelson_shared::tls::wrong_dates_in;
 
 use crate::common::arguments::{Arguments, invalid};
 use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
 use crate::common::output::{CommandError, say};
 use crate::common::prompt::read_password;
-use kelson_member::api::client::{Access, Dialer};
-use kelson_member::base::key_text::printable;
-use kelson_member::base::runtime::Runtime;
-use kelson_member::base::secret;
-use kelson_member::config::flags::go_value::parse_duration;
-use kelson_member::config::srv;
-use kelson_member::config::tls::{KeyPairFiles, TlsSettings};
-use kelson_member::config::urls::Url;
-use kelson_member::security::tls::wrong_dates_in;
 
 /// Shortest interval of pings, as in gRPC's Go client. etcd closes a connection that pings more often than
 /// every 5 s.

@@ -1,7 +1,7 @@
 //! [`Flag`]: the declaration of a subcommand's flag, and those that several subcommands share.
 
-use kelson_member::base::encryption::KEY_FLAGS;
-use kelson_member::config::flags::parse::Arity;
+use kelson_shared::base::encryption::KEY_FLAGS;
+use kelson_shared::config::flags::parse::Arity;
 
 /// How the names of etcdctl's variables begin.
 pub const ETCDCTL: &str = "ETCDCTL_";

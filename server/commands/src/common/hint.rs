@@ -4,8 +4,9 @@
 //! `get`, `store` and `restore`, `undelete` and `delete`. So the words that users know from other stores are
 //! looked up by meaning first, and a misspelling must begin like the command that it suggests.
 
+use kelson_shared::config::flags::suggest;
+
 use super::command::Command;
-use kelson_member::config::flags::suggest;
 
 /// Words from other programs, and the full name of the command that does their job.
 const SYNONYMS: &[(&[&str], &str)] = &[

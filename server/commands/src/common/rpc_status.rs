@@ -4,10 +4,10 @@
 
 use std::error::Error;
 
+use kelson_shared::rpc::errors::ClientError;
 use tonic::{Code, Status};
 
 use crate::common::connection::is_refused;
-use kelson_member::rpc::errors::ClientError;
 
 /// Whether a call that has failed with `status` may succeed on another connection, or with a new token.
 pub(crate) fn is_transient(status: &Status) -> bool {

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use kelson_proto::etcdserverpb::StatusRequest;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, Client, Dialer, Reply, cause, within};
+use kelson_shared::rpc::errors::ClientError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Response, Status};
@@ -17,9 +20,6 @@ use crate::common::output::CommandError;
 use crate::common::rpc_status::{
     has_unknown_outcome, is_about_token, is_from_member, is_no_leader, is_transient,
 };
-use kelson_member::api::client::{Access, Client, Dialer, Reply, cause, within};
-use kelson_member::config::urls::Url;
-use kelson_member::rpc::errors::ClientError;
 
 /// How long endpoints that refuse connections are dialed again, without `--dial-timeout`. Source: etcdctl's
 /// default for that flag.

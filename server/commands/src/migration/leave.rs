@@ -3,6 +3,12 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use kelson_migration::leave::{Leave, Left, Loss, Options, Outcome, QUOTA_BYTES_DEFAULT};
+use kelson_shared::base::encryption::KEY_FLAGS;
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::config::flags::quantity;
+use kelson_shared::data::data_dir::Identity;
+use kelson_shared::data::owner::follow_member;
 use kelson_storage::etcd::Database;
 
 use crate::backup::snapshot::input::{self, Input};
@@ -11,12 +17,6 @@ use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, KEYS};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
-use kelson_member::base::encryption::KEY_FLAGS;
-use kelson_member::base::escape::shell_word;
-use kelson_member::config::flags::quantity;
-use kelson_member::data::data_dir::Identity;
-use kelson_member::data::owner::follow_member;
-use kelson_member::import::leave::{Leave, Left, Loss, Options, Outcome, QUOTA_BYTES_DEFAULT};
 
 #[rustfmt::skip]
 pub const COMMAND: Command = Command {

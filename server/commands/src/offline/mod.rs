@@ -14,15 +14,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kelson_raft::offline::Log;
+use kelson_shared::base::encryption;
+use kelson_shared::data::copies::MemberFiles;
+use kelson_shared::data::data_dir;
+use kelson_shared::data::data_dir::Identity;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 
 use crate::common::arguments::{Arguments, plain};
 use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
-use kelson_member::base::encryption;
-use kelson_member::data::copies::MemberFiles;
-use kelson_member::data::data_dir::{self, Identity};
 
 /// The flags that name the member.
 const DIRECTORIES: &[Flag] = &[

@@ -231,10 +231,10 @@ fn alarm_request(action: AlarmAction, member: u64, alarm: AlarmKind) -> pb::Alar
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kelson_shared::rpc::convert;
     use prost::Message;
 
     use super::*;
-    use kelson_member::rpc::convert;
 
     /// Through the wire and back, as a tool that reads the dump would.
     fn through_the_wire(command: &Command) -> InternalRaftRequest {

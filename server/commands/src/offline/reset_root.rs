@@ -6,6 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::bail;
+use kelson_shared::base::secret;
+use kelson_shared::data::owner::follow_member;
+use kelson_shared::data::root_reset::{RootReset, give_to_member};
+use kelson_shared::rpc::password_hash::hash_password;
 use kelson_storage::auth::ROOT;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, DiskFile};
@@ -15,12 +19,7 @@ use crate::common::arguments::{Arguments, plain};
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, KEYS};
 use crate::common::output::CommandError;
-use kelson_member::base::secret;
-use kelson_member::data::owner::follow_member;
-
 use crate::common::prompt::read_password;
-use kelson_member::security::auth::password_hash::hash_password;
-use kelson_member::security::auth::root_reset::{RootReset, give_to_member};
 
 #[rustfmt::skip]
 pub const COMMAND: Command = Command {

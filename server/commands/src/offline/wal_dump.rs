@@ -5,8 +5,8 @@ use std::io::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kelson_member::base::escape::json_for_terminal;
 use kelson_raft::offline::{Content, Entry};
+use kelson_shared::base::escape::json_for_terminal;
 use kelson_storage::command::{self, Proposal};
 use prost::Message;
 use serde_json::{Value, json};

@@ -9,9 +9,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use kelson_commands::common::output::{print, say};
+use kelson_shared::base::key_text::printable;
+use kelson_shared::rpc::client::{Client, ServerHosts};
+use kelson_shared::status::report::Report;
 use tokio::time::Instant;
 
-use super::decide;
 use super::deployments::{Claims, Deployments};
 use super::desired::binary::Binary;
 use super::desired::record::Record;
@@ -21,15 +24,11 @@ use super::remote::api::{Answer, Api};
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
 use super::world::{Goal, HostState, Intent, Role, RunState, Step, World};
-use super::{passwords, reboot};
+use super::{decide, passwords, reboot};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, CLUSTER_STATE};
 use crate::setup::secrets::new_token;
 use crate::setup::trust_log::{Change, Log};
-use kelson_commands::common::output::{print, say};
-use kelson_member::api::client::{Client, ServerHosts};
-use kelson_member::base::key_text::printable;
-use kelson_member::frontend::status_page::report::Report;
 
 /// Why a step was not carried out.
 #[derive(Debug, thiserror::Error)]

@@ -4,6 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kelson_commands::common::output::CommandError;
+use kelson_commands::diagnosis::doctor;
+use kelson_shared::base::pem;
+use kelson_shared::base::pem::Kind;
+use kelson_shared::status::problem;
+use kelson_shared::status::report::Report;
+use kelson_shared::tls::certificate::fingerprint;
+use kelson_shared::tls::expiry::FINGERPRINTS_MAX;
+
 use super::act::Cluster;
 use super::desired::{DesiredMember, Scope};
 use super::observe::Site;
@@ -12,13 +21,6 @@ use super::world::{HostState, Intent, RunState, World};
 use crate::setup::directory::Directory;
 use crate::setup::environment;
 use crate::setup::trust_log::{Change, Log};
-use kelson_commands::common::output::CommandError;
-use kelson_commands::diagnosis::doctor;
-use kelson_member::base::pem::{self, Kind};
-use kelson_member::frontend::status_page::problem;
-use kelson_member::frontend::status_page::report::Report;
-use kelson_member::security::tls::certificate::fingerprint;
-use kelson_member::security::tls::expiry::FINGERPRINTS_MAX;
 
 /// How long the doctor waits for the members to report new certificates. A member polls its files every 5 s,
 /// and its peers learn of them from its next health report.

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use kelson_commands::diagnosis::status::client_certificates::{InUse, in_use};
+use kelson_shared::status::report::Report;
+
 use super::act::Cluster;
 use super::desired::Scope;
 use super::forecast::Forecast;
@@ -18,8 +21,6 @@ use crate::setup::rotation::Rotation;
 use crate::setup::settings::Unit;
 use crate::setup::trust_log::Change;
 use crate::setup::{revocation, static_pod};
-use kelson_commands::diagnosis::status::client_certificates::{InUse, in_use};
-use kelson_member::frontend::status_page::report::Report;
 
 /// How long a member remembers a client that has disconnected, in seconds.
 pub(super) const CLIENT_MEMORY_SECONDS: u64 = 24 * 60 * 60;

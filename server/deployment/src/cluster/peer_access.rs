@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use kelson_shared::base::escape::hex;
+
 use super::act::Cluster;
 use super::desired::Scope;
 use super::observe::Site;
@@ -13,7 +15,6 @@ use crate::setup::certificate::Certificate;
 use crate::setup::directory::Directory;
 use crate::setup::environment::{self, PEER_URLS};
 use crate::setup::{members, peer_list, settings};
-use kelson_member::base::escape::hex;
 
 /// Plans to give the cluster directory the revocations that the machines have. `installs` adds the list to a
 /// cluster that has none, which takes a restart.

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use anyhow::bail;
+use kelson_shared::config::urls::Url;
 
 use super::act::Cluster;
 use super::desired::DesiredMember;
@@ -13,7 +14,6 @@ use super::remote::machine::Dial;
 use super::world::{Data, Goal, HostState, Intent, Step, World};
 use crate::setup::environment::is_loopback;
 use crate::setup::settings::delivered_path;
-use kelson_member::config::urls::Url;
 
 /// Free space that an empty member needs besides its database, in bytes: two segments of the WAL.
 const WAL_BYTES: u64 = 128 << 20;

@@ -15,6 +15,8 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use kelson_commands::common::output::{CommandError, print, say};
+use kelson_shared::base::key_text::printable;
 
 use super::act::{Cluster, StepError};
 use super::decide::{decide, undo};
@@ -26,8 +28,6 @@ use super::remote::pause;
 use super::world::{Goal, HostState, Intent, Next, Reach, Restarts, RunState, Step, World};
 use super::{deployments, ending, notices, peer_access, plan, preflight};
 use crate::setup::directory::Directory;
-use kelson_commands::common::output::{CommandError, print, say};
-use kelson_member::base::key_text::printable;
 
 /// How long the plan waits for members that are starting or electing. It then expects that they will serve.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);

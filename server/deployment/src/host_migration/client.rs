@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use futures::stream::{FuturesUnordered, StreamExt};
+use kelson_commands::common::rpc_status::is_about_token;
+use kelson_commands::migration::check_adoption::Hash;
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::config::tls::KeyPairFiles;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, Client, Dialer, cause, within};
 use tempfile::TempDir;
 use tonic::Code;
 
 use super::invocation::ServerInvocation;
 use super::protocol::{Listed, Login, Roster, Status};
 use super::system;
-use kelson_commands::common::rpc_status::is_about_token;
-use kelson_commands::migration::check_adoption::Hash;
-use kelson_member::api::client::{Access, Client, Dialer, cause, within};
-use kelson_member::base::runtime::Runtime;
-use kelson_member::config::tls::KeyPairFiles;
-use kelson_member::config::urls::Url;
 
 /// Time limit of a call that takes no work. Each observation of a frozen member takes this long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);

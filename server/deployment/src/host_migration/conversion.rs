@@ -6,6 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
+use kelson_migration::leave::{Leave, Standing};
+use kelson_shared::base::encryption::{KEY_FLAGS, KeySource};
+use kelson_shared::data::data_dir::is_bbolt;
+use kelson_shared::data::owner::follow_member;
 use kelson_storage::member::MemberRecord;
 
 use super::inspection::ask_child;
@@ -14,10 +18,6 @@ use super::paths::ENVIRONMENT_FILE;
 use super::process::Process;
 use super::protocol::{Examination, Findings, Listed, Log, Request, Roster};
 use super::system;
-use kelson_member::base::encryption::{KEY_FLAGS, KeySource};
-use kelson_member::data::data_dir::is_bbolt;
-use kelson_member::data::owner::follow_member;
-use kelson_member::import::leave::{Leave, Standing};
 
 pub(super) const QUOTA: &str = "quota-backend-bytes";
 

@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use kelson_shared::config::Config;
+use kelson_shared::config::flags::merge::Values;
+use kelson_shared::config::flags::{file, quantity};
+use kelson_shared::config::urls::Url;
 
 use super::paths::{self, ENVIRONMENT_FILE};
 use super::process::Process;
 use crate::setup::env_file::{self, Variables, quote};
 use crate::setup::settings::{self, split_off_flag};
-use kelson_member::config::Config;
-use kelson_member::config::flags::merge::Values;
-use kelson_member::config::flags::{file, quantity};
-use kelson_member::config::urls::Url;
 
 /// Most bytes of a configuration file that are read. A member refuses a larger one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kelson_member::base::platform::{ProcessUsage, platform};
+use kelson_shared::base::platform::{ProcessUsage, platform};
 use rustix::process::{Pid, Signal};
 
 use super::paths::{self, is_same};

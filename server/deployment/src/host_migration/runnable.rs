@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use kelson_shared::config::flags::releases::Release;
+
 use super::invocation::ServerInvocation;
 use super::paths;
 use super::protocol::Findings;
-use kelson_member::config::flags::releases::Release;
 
 /// Checks that root can create files in each of `directories`, which need not exist yet.
 pub(super) fn check_writable(directories: &[&str], findings: &mut Findings) {

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::anyhow;
+use kelson_commands::common::output::{print, say};
+use kelson_shared::base::key_text::printable;
 
 use super::conversion::{Conversion, has_etcd_database};
 use super::invocation::ServerInvocation;
@@ -15,8 +17,6 @@ use super::protocol::Findings;
 use super::service::{Form, Service};
 use super::unit::{Unit, is_name_for_etcd};
 use crate::setup::settings::CONFIG_DIRECTORY;
-use kelson_commands::common::output::{print, say};
-use kelson_member::base::key_text::printable;
 
 /// The first argument with which the `kelson` program is `kelson-move`.
 pub const COMMAND: &str = "move-member";

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context, bail};
+use kelson_commands::migration::shadow::{EVENTS_VARIABLE, Event};
+use kelson_migration::shadow_dir::BESIDE_MEMBER;
 use rustix::process::Signal;
 
 use super::account::Account;
 use super::client::MemberClient;
 use super::process::Process;
 use super::{paths, system};
-use kelson_commands::migration::shadow::{EVENTS_VARIABLE, Event};
-use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 /// A running shadow.
 pub(super) struct Shadow {

@@ -12,12 +12,13 @@
 use std::fs;
 use std::path::Path;
 
+use kelson_shared::config::flags::releases::Release;
+
 use super::invocation::ServerInvocation;
 use super::unit::Unit;
 use super::{paths, system, unit_text};
 use crate::setup::env_file::{self, Variables};
 use crate::setup::settings::{self, Files, Sources};
-use kelson_member::config::flags::releases::Release;
 
 const SHELLS: [&str; 3] = ["sh", "bash", "dash"];
 

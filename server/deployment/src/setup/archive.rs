@@ -7,6 +7,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, anyhow, bail};
+use kelson_archive::azure::check_sas_token;
+use kelson_archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
+use kelson_archive::variables::Role;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::flag::Flag;
+use kelson_shared::config::archive::{Location, Provider};
 
 use super::backup_key::{self, RECIPIENT};
 use super::cluster_env;
@@ -14,12 +20,6 @@ use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables, quoted};
 use super::settings::{CONFIG_DIRECTORY, Files};
 use super::trust_log::{self, Change};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::flag::Flag;
-use kelson_member::archive::azure::check_sas_token;
-use kelson_member::archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
-use kelson_member::archive::variables::Role;
-use kelson_member::config::archive::{Location, Provider};
 
 #[rustfmt::skip]
 pub(crate) const FLAG: Flag = Flag::value("archive-url", "", "Continuous backup to s3://BUCKET/PATH, az://CONTAINER/PATH, \

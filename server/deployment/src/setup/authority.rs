@@ -4,6 +4,8 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, anyhow, bail};
+use kelson_commands::common::output::say;
+use kelson_shared::base::pem;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType, DnValue,
     ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData,
@@ -16,8 +18,6 @@ use x509_parser::prelude::X509Name;
 use super::certificate::{Certificate, now};
 use super::directory::Directory;
 use super::names::{Address, MemberAddress};
-use kelson_commands::common::output::say;
-use kelson_member::base::pem;
 
 const CA_VALIDITY: Duration = Duration::days(3650);
 pub(super) const VALIDITY: Duration = Duration::days(365);

@@ -4,11 +4,11 @@
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
 use anyhow::Context;
+use kelson_shared::base::envelope::identity_file;
+use kelson_shared::base::secret::bare;
 
 use super::directory::Directory;
 use super::{env_file, environment};
-use kelson_member::base::envelope::identity_file;
-use kelson_member::base::secret::bare;
 
 /// The file with the private key.
 pub(crate) const ARCHIVE_KEY: &str = "archive.key";

@@ -5,6 +5,10 @@ use std::net::IpAddr;
 use anyhow::{Context, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::base::pem;
+use kelson_shared::tls::common_name_in;
 use rcgen::string::Ia5String;
 use rcgen::{PublicKeyData, SanType, SignatureAlgorithm};
 use time::OffsetDateTime;
@@ -12,10 +16,6 @@ use x509_parser::prelude::{GeneralName, ParsedExtension, X509Certificate};
 
 use super::digest::sha256_hex;
 use super::directory::Directory;
-use kelson_member::base::clock::wall_time;
-use kelson_member::base::key_text::bounded;
-use kelson_member::base::pem;
-use kelson_member::security::tls::common_name_in;
 
 /// Returns the workstation's time, with which the dates of certificates are compared.
 pub(crate) fn now() -> OffsetDateTime {

@@ -4,6 +4,12 @@
 use std::io::Write;
 
 use anyhow::anyhow;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::{CommandError, say};
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::base::key_text::printable;
 use time::OffsetDateTime;
 
 use super::authority::{Authority, CLIENT_CA, PEER_CA};
@@ -14,15 +20,8 @@ use super::names::{MemberAddress, check_client};
 use super::revocation::{self, Revoked};
 use super::rotation::Rotation;
 use super::server_names::{self, ServerNames};
-use super::syntax_error;
 use super::trust_log::Log;
-use super::{contradictions, directory_operand, members, renewal, scripts};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
-use kelson_commands::common::output::{CommandError, say};
-use kelson_member::base::escape::shell_word;
-use kelson_member::base::key_text::printable;
+use super::{contradictions, directory_operand, members, renewal, scripts, syntax_error};
 
 #[rustfmt::skip]
 pub const GROUP: Command = Command {

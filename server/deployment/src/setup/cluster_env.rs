@@ -6,10 +6,10 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use anyhow::anyhow;
+use kelson_shared::base::escape::shell_word;
 
 use super::directory::Directory;
 use super::env_file;
-use kelson_member::base::escape::shell_word;
 
 pub(crate) const FILE: &str = "cluster.env";
 
@@ -128,7 +128,7 @@ pub(crate) fn file_at_top(directory: &Directory, path: &str) -> Option<String> {
 /// mark as part of a word.
 pub(crate) fn read_text(directory: &Directory) -> anyhow::Result<String> {
     let text = directory.read_text(FILE)?;
-    Ok(text.trim_start_matches(kelson_member::base::secret::BOM).replace("\r\n", "\n"))
+    Ok(text.trim_start_matches(kelson_shared::base::secret::BOM).replace("\r\n", "\n"))
 }
 
 /// Whether the last line of `text` that begins with `export NAME=` gives the variable `name` a value.

@@ -1,7 +1,7 @@
 //! Files of data keys. A machine keeps every key that it has ever had, because its data or a copy of it may
 //! need any of them.
 
-use kelson_member::base::{encryption, secret};
+use kelson_shared::base::{encryption, secret};
 
 /// The file of keys that `kelson init` writes.
 pub(crate) const FILE: &str = "data.keys";

@@ -5,8 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256, digest};
-
-use kelson_member::base::escape::hex;
+use kelson_shared::base::escape::hex;
 
 /// Returns the digest of `bytes`.
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {

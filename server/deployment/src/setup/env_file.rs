@@ -10,8 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
-
-use kelson_member::base::escape::shell_word;
+use kelson_shared::base::escape::shell_word;
 
 /// The characters that systemd skips around a name and a value. A no-break space is not among them.
 const BLANKS: [char; 2] = [' ', '\t'];

@@ -2,11 +2,12 @@
 //!
 //! `cluster_env.rs` and `env_file.rs` have the syntax of those files.
 
+use kelson_shared::config::urls::Url;
+
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables};
 use super::names::MemberAddress;
 use super::settings::{self, CONFIG_FILE, UNIT_SETTINGS, Unit};
-use kelson_member::config::urls::Url;
 
 pub(crate) const INITIAL_CLUSTER: &str = "ETCD_INITIAL_CLUSTER";
 pub(crate) const CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";

@@ -3,25 +3,25 @@
 
 use std::io::Write;
 
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::base::key_text::printable;
+
 use super::archive::{self, Archive};
 use super::authority::{Authority, CLIENT_CA, PEER_CA};
 use super::backup_key::{self, ARCHIVE_KEY};
 use super::clients::Issued;
 use super::directory::{Directory, MEMBER_SETTINGS};
-use super::env_file;
-use super::gitignore;
 use super::names::{MemberAddress, check_login};
-use super::peer_list;
 use super::revocation::{self, Revoked};
 use super::server_names::{self, ServerNames};
-use super::syntax_error;
-use super::{cluster_env, directory_operand, environment, scripts, secrets};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
-use kelson_commands::common::output::CommandError;
-use kelson_member::base::escape::shell_word;
-use kelson_member::base::key_text::printable;
+use super::{
+    cluster_env, directory_operand, env_file, environment, gitignore, peer_list, scripts, secrets,
+    syntax_error,
+};
 
 /// Tells the user about the retention that a new cluster's settings have, because etcd by default keeps all
 /// history. A test compares this text with those settings.

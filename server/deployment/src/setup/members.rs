@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use anyhow::Context;
+use kelson_shared::config::urls::Url;
 
 use super::authority::{Authority, CLIENT_CA, PEER_CA};
 use super::certificate::Certificate;
@@ -18,7 +19,6 @@ use super::names::{Address, MemberAddress};
 use super::server_names;
 use super::settings::{self, UNIT_SETTINGS, delivered_path};
 use super::trust_log::{self, Change};
-use kelson_member::config::urls::Url;
 
 /// The files of `kelson init` that no two members share.
 pub(crate) const OWN_FILES: [&str; 4] = ["peer.crt", "server.crt", "peer.key", "server.key"];

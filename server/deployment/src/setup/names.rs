@@ -5,8 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
 use anyhow::{Context, anyhow, bail};
-
-use kelson_member::config::urls::Url;
+use kelson_shared::config::urls::Url;
 
 /// Longest name, in bytes. Source: the limit of a common name in RFC 5280.
 const NAME_BYTES_MAX: usize = 64;

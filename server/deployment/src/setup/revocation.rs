@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{anyhow, bail};
+use kelson_shared::base::escape::hex;
+use kelson_shared::base::key_text::bounded;
 use rcgen::RevokedCertParams;
 use time::OffsetDateTime;
 use x509_parser::asn1_rs::Header;
@@ -16,8 +18,6 @@ use super::directory::{Directory, MEMBER_SETTINGS};
 use super::rotation::Rotation;
 use super::trust_log::{self, Change};
 use super::{contradictions, env_file, environment};
-use kelson_member::base::escape::hex;
-use kelson_member::base::key_text::bounded;
 
 /// The list's name in the cluster's directory, and in each member's.
 pub(crate) const FILE: &str = "client-ca.crl";

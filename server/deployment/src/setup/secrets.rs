@@ -2,9 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kelson_shared::base::escape::hex;
 
 use super::authority::random;
-use kelson_member::base::escape::hex;
 
 /// Returns a new key for encryption at rest, as a line of `data.keys` without its end.
 pub(crate) fn new_data_key() -> anyhow::Result<String> {

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
 use anyhow::{Context, anyhow};
+use kelson_shared::config::diagnostics::Note;
+use kelson_shared::config::flags::merge::Values;
+use kelson_shared::config::{Config, Ending};
 use tempfile::NamedTempFile;
 
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables};
-use kelson_member::config::diagnostics::Note;
-use kelson_member::config::flags::merge::Values;
-use kelson_member::config::{Config, Ending};
 
 /// Where a machine keeps the files of its member's directory.
 pub(crate) const CONFIG_DIRECTORY: &str = "/etc/kelson";

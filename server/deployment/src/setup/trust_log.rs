@@ -9,9 +9,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use kelson_shared::base::escape::hex;
+
 use super::authority::random;
 use super::directory::Directory;
-use kelson_member::base::escape::hex;
 
 /// The file's name.
 pub(crate) const FILE: &str = "trust.log";

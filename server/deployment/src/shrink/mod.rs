@@ -13,22 +13,22 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use kelson_proto::etcdserverpb as pb;
-use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
-use tokio::time::Instant;
-
-use self::pods::Pod;
-use self::release::Release;
-use crate::setup::syntax_error;
 use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::blocking::Blocking;
 use kelson_commands::common::command::{Command, Takes};
 use kelson_commands::common::connection;
 use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::{CommandError, print};
-use kelson_member::api::client::{Access, cause};
-use kelson_member::base::key_text::printable;
-use kelson_member::config::urls::Url;
+use kelson_proto::etcdserverpb as pb;
+use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, cause};
+use tokio::time::Instant;
+
+use self::pods::Pod;
+use self::release::Release;
+use crate::setup::syntax_error;
 
 #[rustfmt::skip]
 pub const COMMAND: Command = Command {

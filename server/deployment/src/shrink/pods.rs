@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Request;
-
 use kelson_commands::diagnosis::status::client::{NoReport, exchange};
-use kelson_member::api::client::{Access, Dialer};
-use kelson_member::base::runtime::Runtime;
-use kelson_member::config::urls::Url;
-use kelson_member::frontend::http::wait::Reason;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, Dialer};
+use kelson_shared::status::wait::Reason;
 
 /// Time limit of one probe. Source: the chart's `readinessProbe`.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,8 +8,7 @@
 use std::fmt::Display;
 
 use anyhow::anyhow;
-
-use kelson_member::config::urls::Url;
+use kelson_shared::config::urls::Url;
 
 /// The chart's variables. Outside the hook, none is set.
 pub(super) struct Release {

@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
+use kelson_commands::common::output::{CommandError, print};
+use kelson_shared::config::urls::Url;
 use tokio::time::Instant;
 
 use super::RETRY_PAUSE;
 use super::pods::{Pod, probe};
-use kelson_commands::common::output::{CommandError, print};
-use kelson_member::config::urls::Url;
 
 /// Consecutive rounds of probes that must allow the update while a pod is not ready. During an election no
 /// pod is ready, which looks like a cluster that is down.

@@ -2,7 +2,6 @@
 //! the same API of another cluster.
 
 pub(crate) mod activity;
-pub mod client;
 pub mod router;
 pub mod services;
 pub(crate) mod traces;

@@ -5,8 +5,6 @@
 //! `file.rs` writes a snapshot file that is verified before it gets its name, and `space.rs` keeps
 //! backups from filling the member's disk.
 
-pub mod file;
 pub(crate) mod freshness;
 pub(crate) mod schedule;
-pub(crate) mod space;
 pub(crate) mod stream;

@@ -8,9 +8,8 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use kelson_storage::cover;
 use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
-use kelson_storage::mutant;
+use kelson_storage::{cover, mutant};
 use tokio::time::Instant;
 
 /// Delay before an expiry that was refused, or has no known outcome, is proposed again.
@@ -427,7 +426,7 @@ fn deadline(now: Instant, ttl: i64) -> Instant {
 /// `now` as the wall clock has it, given that both agreed when this was first asked.
 #[cfg(feature = "mutants")]
 fn on_the_wall_clock(now: Instant) -> Instant {
-    use crate::base::clock::wall_time;
+    use kelson_shared::base::clock::wall_time;
     static AGREED: std::sync::OnceLock<(Instant, Duration)> = std::sync::OnceLock::new();
     let (instant, time) = AGREED.get_or_init(|| (now, wall_time()));
     *instant + wall_time().saturating_sub(*time)

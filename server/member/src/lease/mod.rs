@@ -28,10 +28,10 @@ mod tests;
 mod wire;
 
 use bytes::Bytes;
+use kelson_shared::rpc::errors::ClientError;
 
 pub(crate) use self::checkpoints::BATCH_LEASES_MAX;
 pub use self::keeper::LeaseKeeper;
-use crate::rpc::errors::ClientError;
 
 /// The result of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

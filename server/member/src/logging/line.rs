@@ -6,13 +6,13 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
+use kelson_shared::base::calendar::{LOCAL_ZONE, timestamp};
+use kelson_shared::config::LogFormat;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata};
 
 use super::FATAL;
 use super::repeats::Repeats;
-use crate::base::calendar::{LOCAL_ZONE, timestamp};
-use crate::config::LogFormat;
 
 thread_local! {
     static LINE: RefCell<Line> = RefCell::new(Line::default());

@@ -16,6 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::escape::json_for_terminal;
+use kelson_shared::config::{LogFormat, LogLevel, LogRotation, LogSettings};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -24,9 +27,6 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use self::output::Output;
 use self::queue::Queue;
 use self::repeats::Repeats;
-use crate::base::clock::wall_time;
-use crate::base::escape::json_for_terminal;
-use crate::config::{LogFormat, LogLevel, LogRotation, LogSettings};
 
 /// Target of an `error!` after which the process ends: written with etcd's level `fatal`, at every
 /// `--log-level`.
@@ -59,7 +59,7 @@ pub(crate) struct LineLog(Arc<Queue>);
 impl LineLog {
     /// Opens `output`. `report` formats the line that is written in place of a number of dropped lines.
     pub(crate) fn open(
-        output: &crate::config::LogOutput,
+        output: &kelson_shared::config::LogOutput,
         rotation: Option<&LogRotation>,
         report: impl Fn(u64) -> String + Send + 'static,
     ) -> Result<Self, String> {
@@ -231,10 +231,10 @@ impl Sampler {
 mod tests {
     use std::io;
 
+    use kelson_shared::config::LogOutput;
     use tracing::{error, info, warn};
 
     use super::*;
-    use crate::config::LogOutput;
 
     fn logged(level: LogLevel, format: LogFormat, act: impl FnOnce()) -> Vec<String> {
         let file = tempfile::NamedTempFile::new().expect("a scratch file");

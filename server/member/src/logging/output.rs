@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 
+use kelson_shared::config::{LogOutput, LogRotation};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 
 use super::rotation::RotatingFile;
-use crate::config::{LogOutput, LogRotation};
 
 /// Mode of a log file: its owner only.
 pub(super) const FILE_MODE: u32 = 0o600;

@@ -13,15 +13,15 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-use crate::base::calendar::{LOCAL_ZONE, timestamp};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::tz::TimeZone;
+use kelson_shared::base::calendar::{LOCAL_ZONE, timestamp};
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::config::LogRotation;
 use kelson_storage::disk::owner;
 
 use super::output::FILE_MODE;
-use crate::base::clock::wall_time;
-use crate::config::LogRotation;
 
 /// The form of the time in the name of an old file, with `0` for each digit. Such names sort by time.
 const STAMP_FORM: &str = "0000-00-00T00-00-00.000";

@@ -5,12 +5,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use kelson_raft::node::Node;
+use kelson_shared::config::AutoCompaction;
 use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
 use tokio::time::Instant;
 use tracing::{info, warn};
-
-use crate::config::AutoCompaction;
 
 /// Longest time between two periodic compactions. Source: etcd `Periodic.getCompactInterval`.
 const COMPACT_EVERY_MAX: Duration = Duration::from_secs(3600);

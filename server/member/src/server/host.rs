@@ -4,11 +4,11 @@
 use std::sync::{Arc, mpsc};
 
 use kelson_raft::node::Node;
+use kelson_shared::base::signals::Signals;
 use kelson_storage::limits::WAL_SEGMENT_BYTES;
 use parking_lot::Mutex;
 use tracing::{error, info};
 
-use super::signals::Signals;
 use super::systemd;
 
 /// Maximum size of an embedded member's WAL segments. Startup fills the first segment, an eighth of this,

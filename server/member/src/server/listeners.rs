@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::config::Config;
-use crate::config::tls_policy::Policy;
-use crate::config::urls::Url;
+use kelson_shared::config::Config;
+use kelson_shared::config::tls_policy::Policy;
+use kelson_shared::config::urls::Url;
+use kelson_shared::tls::setup::client_acceptor;
+use kelson_shared::tls::{Acceptor, Endpoint, Rejections};
+
 use crate::frontend::net::listener::{Listener, TlsSite};
-use crate::security::tls::setup::client_acceptor;
-use crate::security::tls::{Acceptor, Endpoint, Rejections};
 
 /// The member's client and metrics listeners, bound but not yet accepting.
 pub(super) struct Listeners {

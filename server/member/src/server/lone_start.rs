@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use kelson_raft::node::Node;
-
-use crate::config::Config;
+use kelson_shared::config::Config;
 
 /// A peer dials a lost member at least once a second. The rest is for the handshake.
 const OBJECTION_TIME: Duration = Duration::from_millis(1500);

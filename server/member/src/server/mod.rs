@@ -9,25 +9,24 @@
 //! clients earlier (`without_quorum.rs`), but is not reported as ready. The only voter of a cluster starts
 //! a second time if its archive shows that its data is an old copy (`reverted.rs`).
 //!
-//! A graceful shutdown, triggered by [`signals`] or by the member's removal, transfers leadership, drains
+//! A graceful shutdown, triggered by a signal or by the member's removal, transfers leadership, drains
 //! client calls, archives the last changes, and then stops the node and its log. A fault ends the process
 //! with exit code 1. `host.rs` separates what only a whole process may do from what an embedded member does.
 
 mod auto_compaction;
 mod decision;
-pub mod discovery;
+mod discovery;
 #[cfg(debug_assertions)]
 pub mod fail_points;
-pub mod gather;
+mod gather;
 mod host;
-pub mod listeners;
+mod listeners;
 mod lone_start;
 mod plaintext_backups;
 mod plan;
 mod prepare;
 mod publish;
 mod reverted;
-pub mod signals;
 mod startup;
 pub mod systemd;
 mod waiting;
@@ -39,10 +38,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kelson_archive::member::{ArchiveThread, Options};
 use kelson_raft::config::RecoveryRevision;
 use kelson_raft::network::transport::Transport;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::wakeups::batched;
+use kelson_shared::base::encryption::KeySource;
+use kelson_shared::base::signals::Signals;
+use kelson_shared::base::version::{KELSON_VERSION, SERVER_VERSION};
+use kelson_shared::base::workers::{Pool, Workers};
+use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::config::{Config, urls};
+use kelson_shared::data::backup_space::own_directories;
+use kelson_shared::data::data_dir::DataDir;
+use kelson_shared::data::marks;
+use kelson_shared::data::marks::Marks;
+use kelson_shared::data::owner::follow_member;
+use kelson_shared::tls::peers::PeerTransport;
 use kelson_storage::error::Fault;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -50,30 +62,19 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
 use self::decision::Mark;
+pub use self::gather::refusal_before_claim;
 pub use self::host::Host;
 use self::plaintext_backups::Withheld;
-use self::signals::Signals;
 use self::startup::{Bound, ClientPorts, start_node};
 use crate::api::router::Router;
 use crate::api::services::prefix_quota::PrefixQuotas;
 use crate::api::services::{Limits, ServiceContext, failover, near_quota, quota};
 use crate::api::traces::Tracer;
-use crate::archive::member::{ArchiveThread, Options};
 use crate::backup::schedule::Schedule;
-use crate::backup::space::own_directories;
-use crate::base::encryption::KeySource;
-use crate::base::version::{KELSON_VERSION, SERVER_VERSION};
-use crate::base::workers::{Pool, Workers};
-use crate::config::bootstrap::Bootstrap;
-use crate::config::{Config, urls};
-use crate::data::data_dir::DataDir;
-use crate::data::marks::{self, Marks};
-use crate::data::owner::follow_member;
 use crate::frontend::gateway::Gateway;
 use crate::frontend::http::member::Running;
 use crate::frontend::http::{Endpoints, Surface};
-use crate::frontend::metrics::Facts;
-use crate::frontend::metrics::Services;
+use crate::frontend::metrics::{Facts, Services};
 use crate::frontend::net::connection::{Site, Stop};
 use crate::frontend::net::web::Web;
 use crate::frontend::status_page::StatusPage;
@@ -81,7 +82,6 @@ use crate::lease::LeaseKeeper;
 use crate::logging::FATAL;
 use crate::security::auth::Authenticator;
 use crate::security::auth::enable::RootPassword;
-use crate::security::tls::peers::PeerTransport;
 use crate::watch::{WatchHub, WatchOptions};
 
 /// Time that service tasks get to finish, after the connections have drained and before the node stops.
@@ -478,7 +478,7 @@ impl Server {
         // It joins again only after a restart, which systemd's unit denies to the status 0.
         let self_add = config.self_add.as_ref();
         if self_add.is_some_and(|self_add| self_add.rejoin_delay.is_some()) {
-            signals::assume_termination();
+            kelson_shared::base::signals::assume_termination();
         }
         match self.end().await {
             Ok(()) if is_starting && gather::flags(config).has_instance => {

@@ -12,18 +12,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_archive::check::{has_plaintext, plaintext_refusal};
+use kelson_archive::client::User;
+use kelson_archive::object_bucket::ObjectBucket;
 use kelson_raft::offline::has_records;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::base::encryption::KeySource;
+use kelson_shared::config::Config;
+use kelson_shared::config::archive::Location;
+use kelson_shared::data::data_dir;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 
-use crate::archive::check::{has_plaintext, plaintext_refusal};
-use crate::archive::client::User;
-use crate::archive::object_bucket::ObjectBucket;
 use crate::backup::schedule::has_plaintext_backup;
-use crate::base::blocking::spawn_blocking;
-use crate::base::encryption::KeySource;
-use crate::config::Config;
-use crate::config::archive::Location;
-use crate::data::data_dir;
 
 /// The time for which a start waits for a destination. A member must start while its bucket is down, and it
 /// then makes the check before its first write.

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use kelson_migration::adoption::adopted;
 use kelson_raft::config::{BootstrapMember, NodeConfig};
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::config::Config;
+use kelson_shared::config::bootstrap::{Bootstrap, BootstrapError};
+use kelson_shared::data::data_dir::{DataDir, Identity};
+use kelson_shared::data::marks::Marks;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::decision::RESOLVE_TIMEOUT;
 use super::discovery;
-use crate::base::blocking::spawn_blocking;
-use crate::config::Config;
-use crate::config::bootstrap::{Bootstrap, BootstrapError};
-use crate::data::data_dir::{DataDir, Identity};
-use crate::data::marks::Marks;
-use crate::import::adoption::adopted;
 
 /// Pause between two attempts to resolve a name. Source: `retryInterval` in etcd's `netutil`.
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);

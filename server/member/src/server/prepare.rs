@@ -7,10 +7,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_migration::adoption;
 use kelson_raft::config::{BootstrapMember, RecoveryRevision};
 use kelson_raft::membership::join::{add, offer_to_found, replace};
 use kelson_raft::network::transport::Transport;
 use kelson_raft::offline::{declare_restored, forced_mark, missing_revision, request_raise};
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::config::Config;
+use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::data::data_dir::{DataDir, Identity};
+use kelson_shared::data::marks::Marks;
+use kelson_shared::status::wait::{PeerState, Reason, Wait};
 use kelson_storage::error::Fault;
 use kelson_storage::revision::checked_recovery_revision;
 use tokio::task::JoinSet;
@@ -20,14 +27,7 @@ use tracing::{info, warn};
 use super::decision::{Data, Disk, Evidence, Facts, Mark, Outcome, Peers, decide, raises_revision};
 use super::gather::peers::{PeerProbe, request_timeout};
 use super::{ServerError, gather, plan};
-use crate::base::clock::wall_time;
-use crate::config::Config;
-use crate::config::bootstrap::Bootstrap;
-use crate::data::data_dir::{DataDir, Identity};
-use crate::data::marks::Marks;
 use crate::frontend::http::Endpoints;
-use crate::frontend::http::wait::{PeerState, Reason, Wait};
-use crate::import::adoption;
 
 /// Pause between two rounds of requests.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);

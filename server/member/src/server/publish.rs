@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use kelson_raft::error::ProposeError;
 use kelson_raft::node::Node;
+use kelson_shared::config::{Config, urls};
 use kelson_storage::command::Command;
 use kelson_storage::feature_level::CLUSTER_VERSION;
 use tracing::{info, warn};
-
-use crate::config::Config;
-use crate::config::urls;
 
 /// Pause before a refused publication is tried again.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);

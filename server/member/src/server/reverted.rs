@@ -12,21 +12,20 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_archive::client::User;
+use kelson_archive::loss;
+use kelson_archive::member::is_sole_voter;
+use kelson_archive::object_bucket::ObjectBucket;
+use kelson_migration::adoption::etcd_paths;
 use kelson_raft::config::RecoveryRevision;
 use kelson_raft::node::Node;
 use kelson_raft::offline::{declare_restored, has_records, request_raise};
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::config::Config;
 use kelson_storage::disk::Disk;
 use kelson_storage::error::Fault;
 use kelson_storage::revision::recovery_revision;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::archive::client::User;
-use crate::archive::loss;
-use crate::archive::member::is_sole_voter;
-use crate::archive::object_bucket::ObjectBucket;
-use crate::base::clock::wall_time;
-use crate::config::Config;
-use crate::import::adoption::etcd_paths;
 
 /// The time for which a start waits for the archive. It adds to the outage of each restart while the bucket
 /// hangs.

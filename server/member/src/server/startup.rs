@@ -2,9 +2,21 @@
 
 use std::sync::Arc;
 
+use kelson_migration::adoption::etcd_paths;
 use kelson_raft::environment::Environment;
 use kelson_raft::node::Node;
 use kelson_raft::runtime::executor::Executor;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::base::encryption;
+use kelson_shared::base::workers::Workers;
+use kelson_shared::config::Config;
+use kelson_shared::config::tls_policy::Policy;
+use kelson_shared::data::copies;
+use kelson_shared::data::data_dir::DataDir;
+use kelson_shared::data::marks::Marks;
+use kelson_shared::status::wait::{Reason, Wait};
+use kelson_shared::tls::peers::PeerTransport;
+use kelson_shared::tls::{Acceptor, Rejections, setup};
 use kelson_storage::disk::EncodedDisk;
 use kelson_storage::encoding::Encoding;
 use kelson_storage::error::Fault;
@@ -19,24 +31,11 @@ use super::plaintext_backups::{self, Withheld};
 use super::prepare::{Preparation, Prepared};
 use super::{Host, ServerError, plan};
 use crate::api::router::Router;
-use crate::base::blocking::spawn_blocking;
-use crate::base::encryption;
-use crate::base::workers::Workers;
-use crate::config::Config;
-use crate::config::tls_policy::Policy;
-use crate::data::copies;
-use crate::data::data_dir::DataDir;
-use crate::data::marks::Marks;
-use crate::frontend::http::wait::{Reason, Wait};
 use crate::frontend::http::{Endpoints, Surface};
 use crate::frontend::net::connection::{Http2Settings, Site, Stop};
 use crate::frontend::net::listener::Listener;
 use crate::frontend::net::lobby::{Lobby, Opening};
-use crate::import::adoption::etcd_paths;
 use crate::security::auth::Authenticator;
-use crate::security::tls::peers::PeerTransport;
-use crate::security::tls::setup;
-use crate::security::tls::{Acceptor, Rejections};
 
 /// A member that has its ports and serves metrics and probes, and has not opened its data yet.
 pub(super) struct Bound {

@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::parent_id;
 
-use super::signals::end_by_received_signal;
-use crate::base::platform::platform;
+use kelson_shared::base::platform::platform;
+use kelson_shared::base::signals::end_by_received_signal;
 
 /// Says `READY=1` to the service manager that `socket` (the value of `NOTIFY_SOCKET`) leads to.
 pub fn ready(socket: &OsStr) -> io::Result<()> {

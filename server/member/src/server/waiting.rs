@@ -3,13 +3,13 @@
 
 use kelson_raft::network::transport::Transport;
 use kelson_raft::node::Node;
+use kelson_shared::config::Config;
+use kelson_shared::data::marks::Marks;
+use kelson_shared::status::wait::{PeerState, Reason, Wait};
 
 use super::gather::peers::PeerProbe;
 use super::plan;
 use super::prepare::RETRY_PAUSE;
-use crate::config::Config;
-use crate::data::marks::Marks;
-use crate::frontend::http::wait::{PeerState, Reason, Wait};
 
 /// Returns a function that says why `node` does not serve clients yet.
 pub(super) fn of_node(config: &Config, node: &Node) -> impl Fn() -> Wait + Send + Sync + use<> {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use kelson_raft::node::Node;
 use kelson_raft::offline::is_restored_between;
+use kelson_shared::config::Config;
 
-use crate::config::Config;
 use crate::security::auth::startup;
 
 /// Election timeouts without a leader after which the member stops waiting. An election takes less than 2.

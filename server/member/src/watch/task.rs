@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use kelson_shared::base::blocking::spawn_blocking;
 use kelson_storage::error::Fault;
 use kelson_storage::store::event_ring::RingRead;
 use kelson_storage::store::outcome::EventBatch;
@@ -31,7 +32,6 @@ use super::history::{FinishedTurn, HistoryReader, Outcome};
 use super::hub::{Hub, Identity};
 use super::source::Source;
 use super::stream::{Message, StreamId};
-use crate::base::blocking::spawn_blocking;
 
 /// Number of events after which the task yields to the runtime. A revision is never split.
 const SLICE_EVENTS: usize = 1024;

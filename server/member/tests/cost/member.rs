@@ -10,10 +10,10 @@ use bytes::{BufMut, Bytes};
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, StreamExt};
 use http_body_util::{BodyExt, Full};
-use kelson_member::api::router::{Router, testing};
-use kelson_member::api::services::{Limits, ServiceContext};
-use kelson_member::lease::LeaseKeeper;
-use kelson_member::watch::{PROGRESS_INTERVAL_DEFAULT, WatchHub, WatchOptions, WatchResponses};
+use kelson_member::testing::{
+    LeaseKeeper, Limits, PROGRESS_INTERVAL_DEFAULT, Router, ServiceContext, WatchHub, WatchOptions,
+    WatchResponses, calls,
+};
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::config::{BootstrapMember, NodeConfig};
 use kelson_raft::environment::Environment;
@@ -88,7 +88,7 @@ impl Member {
         let tasks = executor.tasks();
         tasks.spawn(watching.map(Result::unwrap));
         tasks.spawn(expiring);
-        let (context, _faults) = testing::context_with_certificate_auth(node, hub, leases, limits, 1);
+        let (context, _faults) = calls::context_with_certificate_auth(node, hub, leases, limits, 1);
         let member = Self {
             root: context.acting_for(Actor::named(ROOT)),
             router: Router::new(Arc::new(context)),
@@ -133,7 +133,7 @@ impl Member {
     pub async fn call(&self, user: &str, call: &Call) -> Result<u64, String> {
         let request = http::Request::post(&call.path).header("content-type", "application/grpc");
         let mut request = request.body(Full::new(call.frame.clone())).unwrap();
-        testing::present_certificate(&mut request, user);
+        calls::present_certificate(&mut request, user);
         let answer = async {
             let (head, mut body) = self.router.clone().call(request).await.unwrap().into_parts();
             let (mut bytes, mut status) = (0, head.headers);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{FutureExt, StreamExt};
-use kelson_member::watch::WatchResponses;
+use kelson_member::testing::WatchResponses;
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::auth::{Access, AuthChange, Permission, ROOT};
 use kelson_storage::command::Command;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use kelson_shared::base::key_text::printable;
 use tokio::task::JoinSet;
 
 use crate::embed::{Cluster, member_name};
-use kelson_member::base::key_text::printable;
 
 /// Tells the user which commands there are.
 pub(super) const HINT: &str =

@@ -11,20 +11,20 @@ use std::fmt::Write as _;
 use std::io::Write;
 use std::time::Duration;
 
+use kelson_commands::common::arguments::{Arguments, plain};
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::{CommandError, print};
+use kelson_member::logging;
+use kelson_shared::base::descriptors;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::base::signals::Signals;
+use kelson_shared::config::{LogFormat, LogLevel, LogSettings};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use self::console::Console;
 use crate::embed::{self, Builder, Cluster};
-use kelson_commands::common::arguments::{Arguments, plain};
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
-use kelson_commands::common::output::{CommandError, print};
-use kelson_member::base::descriptors;
-use kelson_member::base::runtime::Runtime;
-use kelson_member::config::{LogFormat, LogLevel, LogSettings};
-use kelson_member::logging;
-use kelson_member::server::signals::Signals;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -89,7 +89,7 @@ impl Inside {
             version: 3,
             purpose,
             feature_level_max: 4,
-            release: kelson_member::base::version::KELSON_VERSION.to_owned(),
+            release: kelson_shared::base::version::KELSON_VERSION.to_owned(),
             incarnations: Some(peer::IncarnationReport {
                 own: vec![peer::Incarnation::default()],
                 ..peer::IncarnationReport::default()

@@ -144,7 +144,7 @@ async fn assert_same_state(members: &mut [Member], password: &str) {
         member.kill();
     }
     let hash = |member: &Member| {
-        let identity = kelson_member::data::data_dir::identity_in(&member.data_dir);
+        let identity = kelson_shared::data::data_dir::identity_in(&member.data_dir);
         let ids = identity.expect("readable").expect("a member");
         let disk = std::sync::Arc::new(kelson_storage::disk::read_only::ReadOnlyDisk::new());
         let [wal, database] = ["member/wal", "member/snap/db"].map(|name| member.data_dir.join(name));

@@ -1,8 +1,8 @@
 //! The page in a browser, while its own member is stopped, frozen or waiting.
 
 use http_body_util::BodyExt;
-use kelson_member::frontend::http::wait::{Reason, Wait};
-use kelson_member::frontend::status_page::answer_waiting;
+use kelson_member::testing::answer_waiting;
+use kelson_shared::status::wait::{Reason, Wait};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

@@ -2,15 +2,16 @@
 
 use std::io::Write;
 
+use kelson_archive::check::list_and_write;
+use kelson_archive::client::User;
+use kelson_archive::object_bucket::ObjectBucket;
+use kelson_shared::base::runtime::Runtime;
+
 use super::source;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::flag::IDENTITY;
 use crate::common::output::CommandError;
-use kelson_member::archive::check::list_and_write;
-use kelson_member::archive::client::User;
-use kelson_member::archive::object_bucket::ObjectBucket;
-use kelson_member::base::runtime::Runtime;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -3,15 +3,16 @@
 
 use std::io::Write;
 
+use kelson_archive::name::{File, IdFile};
+use kelson_archive::{deletion, name, time};
+use kelson_shared::status::units::bytes;
+
 use super::source::{Source, TIMELINE, now_ms};
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, IDENTITY};
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::archive::name::{self, File, IdFile};
-use kelson_member::archive::{deletion, time};
-use kelson_member::frontend::status_page::units::bytes;
 
 /// Age of the newest segment below which a timeline may be a running cluster's, in milliseconds. An idle
 /// cluster writes a segment each minute.

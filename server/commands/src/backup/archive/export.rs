@@ -3,15 +3,16 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use kelson_archive::time;
+use kelson_shared::base::write_behind::write_behind;
+use kelson_shared::data::snapshot_file::{SnapshotFile, check_rows};
+
 use super::source::{self, Source};
 use crate::backup::destination;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::archive::time;
-use kelson_member::backup::file::{SnapshotFile, check_rows};
-use kelson_member::base::write_behind::write_behind;
 
 /// Revisions that the suggested bump leaves for writes that never reached the archive.
 const UNARCHIVED_REVISIONS: u64 = 1_000_000_000;

@@ -6,6 +6,13 @@ use std::ops::RangeInclusive;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures::StreamExt;
+use kelson_archive::catalog::Listing;
+use kelson_archive::name::File;
+use kelson_archive::reader::ReadError;
+use kelson_archive::route::describe_gap;
+use kelson_archive::{name, time};
+use kelson_shared::base::escape::json_for_terminal;
+use kelson_shared::base::key_text::escape;
 use kelson_storage::archive::{Cause, Record, Records};
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
@@ -21,13 +28,6 @@ use crate::common::command::{Command, Takes};
 use crate::common::flag::{IDENTITY, PREFIX, WRITE_OUT};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
-use kelson_member::archive::catalog::Listing;
-use kelson_member::archive::name::{self, File};
-use kelson_member::archive::reader::ReadError;
-use kelson_member::archive::route::describe_gap;
-use kelson_member::archive::time;
-use kelson_member::base::escape::json_for_terminal;
-use kelson_member::base::key_text::escape;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -2,6 +2,11 @@
 
 use std::io::Write;
 
+use kelson_archive::catalog::{Listing, Range};
+use kelson_archive::name::{Content, File};
+use kelson_archive::route::describe_gap;
+use kelson_archive::{name, time};
+use kelson_shared::status::units::bytes;
 use serde_json::json;
 
 use super::source::{Source, TIMELINE};
@@ -9,11 +14,6 @@ use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{IDENTITY, WRITE_OUT};
 use crate::common::output::CommandError;
-use kelson_member::archive::catalog::{Listing, Range};
-use kelson_member::archive::name::{Content, File};
-use kelson_member::archive::route::describe_gap;
-use kelson_member::archive::{name, time};
-use kelson_member::frontend::status_page::units::bytes;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use kelson_archive::time;
+
 use super::source::{self, Source};
 use crate::backup::put_back::moment::{self, PutBack};
 use crate::backup::put_back::{KEY_FLAGS, Origin, WRITE_FLAGS};
@@ -10,7 +12,6 @@ use crate::common::blocking::Blocking;
 use crate::common::command::{Command, Takes};
 use crate::common::connection;
 use crate::common::output::CommandError;
-use kelson_member::archive::time;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -5,24 +5,24 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kelson_archive::catalog::{Catalog, Listing};
+use kelson_archive::client::{TOOL_PATIENCE, User};
+use kelson_archive::object_bucket::ObjectBucket;
+use kelson_archive::reader::{Reader, Restored};
+use kelson_archive::route::{Rival, Route, Target, selects};
+use kelson_archive::{name, time};
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::input_file::InputFile;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::base::write_behind::write_behind;
+use kelson_shared::config::archive::Location;
 use kelson_storage::etcd::{Database, KeyFilter};
 
 use crate::common::arguments::Arguments;
 use crate::common::flag::{Flag, IDENTITY};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
-use kelson_member::archive::catalog::{Catalog, Listing};
-use kelson_member::archive::client::{TOOL_PATIENCE, User};
-use kelson_member::archive::object_bucket::ObjectBucket;
-use kelson_member::archive::reader::{Reader, Restored};
-use kelson_member::archive::route::{Rival, Route, Target, selects};
-use kelson_member::archive::{name, time};
-use kelson_member::base::clock::wall_time;
-use kelson_member::base::input_file::InputFile;
-use kelson_member::base::key_text::printable;
-use kelson_member::base::runtime::Runtime;
-use kelson_member::base::write_behind::write_behind;
-use kelson_member::config::archive::Location;
 
 pub(super) const TIMELINE: Flag =
     Flag::value("timeline", "", "Only the timelines whose id begins with this.");

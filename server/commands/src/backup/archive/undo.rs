@@ -5,6 +5,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::StreamExt;
+use kelson_archive::catalog::{Link, Listing};
+use kelson_archive::name::Content;
+use kelson_archive::reader::ReadError;
+use kelson_archive::route::{Target, describe_gap};
+use kelson_archive::{name, time};
 use kelson_storage::archive::{Boundary, Record};
 use kelson_storage::key_value::KeyValue;
 
@@ -15,15 +20,9 @@ use crate::backup::put_back::{Cluster, KEY_FLAGS, Origin, WRITE_FLAGS};
 use crate::common::arguments::Arguments;
 use crate::common::blocking::Blocking;
 use crate::common::command::{Command, Takes};
-use crate::common::connection;
 use crate::common::flag::IDENTITY;
 use crate::common::output::{CommandError, say};
-use crate::common::progress;
-use kelson_member::archive::catalog::{Link, Listing};
-use kelson_member::archive::name::{self, Content};
-use kelson_member::archive::reader::ReadError;
-use kelson_member::archive::route::{Target, describe_gap};
-use kelson_member::archive::time;
+use crate::common::{connection, progress};
 
 /// The pause between two listings, while the archive lacks the newest changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,6 +7,12 @@ use std::io::Write;
 use std::ops::RangeInclusive;
 
 use futures::StreamExt;
+use kelson_archive::catalog::{Catalog, Listing};
+use kelson_archive::name::{Base, Content, File};
+use kelson_archive::reader::{ReadError, Reader};
+use kelson_archive::route::{Route, Target};
+use kelson_archive::{name, time};
+use kelson_shared::base::envelope::NO_MATCHING_KEY;
 use kelson_storage::archive::Records;
 use kelson_storage::etcd::{KeyFilter, Merge};
 
@@ -17,12 +23,6 @@ use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, IDENTITY};
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::archive::catalog::{Catalog, Listing};
-use kelson_member::archive::name::{self, Base, Content, File};
-use kelson_member::archive::reader::{ReadError, Reader};
-use kelson_member::archive::route::{Route, Target};
-use kelson_member::archive::time;
-use kelson_member::base::envelope::NO_MATCHING_KEY;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kelson_shared::base::key_text::escape;
 use kelson_storage::etcd::Merge;
 
 use super::cluster::{CallError, Cluster};
@@ -16,7 +17,6 @@ use super::plan::{Action, Step, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::value::{Form, Phase, defined_versions, stored_versions};
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::escape;
 
 /// Checks the custom objects that `steps` write, and the objects in the cluster whose CRD they replace.
 pub(super) fn check(

@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use kelson_shared::base::key_text::escape;
 
 use super::findings::{Findings, abridged};
 use super::outlook::Outlook;
@@ -14,7 +15,6 @@ use super::recreated::is_passive;
 use crate::backup::kubernetes::keys::EVENTS;
 use crate::backup::kubernetes::references::Metadata;
 use crate::backup::kubernetes::value::Phase;
-use kelson_member::base::key_text::escape;
 
 const ADVICE: &str = "delete it with kubectl first, or narrow the selection";
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kelson_shared::base::key_text::escape;
 use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
@@ -11,7 +12,6 @@ use super::plan::{Action, Step, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::value::{encryption_key, is_object};
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::escape;
 
 /// Compares the encryption of the values that `steps` write with that of the cluster's values. kube-apiserver
 /// chooses encryption keys by resource.

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use kelson_shared::base::key_text::escape;
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 
@@ -16,7 +17,6 @@ use crate::common::blocking::Blocking;
 use crate::common::flag::Flag;
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::base::key_text::escape;
 
 /// The flags that say what to do with a key that has another value.
 #[rustfmt::skip]

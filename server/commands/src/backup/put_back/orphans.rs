@@ -6,6 +6,8 @@
 
 use std::collections::HashSet;
 
+use kelson_shared::base::key_text::escape;
+
 use super::cluster::is_denied;
 use super::findings::{Findings, abridged};
 use super::outlook::{Fate, Outlook};
@@ -14,7 +16,6 @@ use super::selection::Selection;
 use crate::backup::kubernetes::keys::{ENDPOINT_SLICES, Root, VOLUMES};
 use crate::backup::kubernetes::references::{Bond, Dependency, Metadata, Reference};
 use crate::backup::kubernetes::value::Phase;
-use kelson_member::base::key_text::escape;
 
 /// The resources whose objects a controller makes again. Their orphans are listed last.
 const DERIVED: [&[u8]; 4] = [b"pods/", b"replicasets/", b"controllerrevisions/", ENDPOINT_SLICES];

@@ -1,6 +1,7 @@
 //! The plan of `put-back` and `undo`: what is to be done about each selected key, and doing it.
 
 use bytes::Bytes;
+use kelson_shared::base::key_text::escape;
 use kelson_storage::etcd::Merge;
 use kelson_storage::key_value::KeyValue;
 
@@ -10,7 +11,6 @@ use crate::backup::kubernetes::references::uid_of;
 use crate::backup::kubernetes::value::{Phase, is_object};
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::base::key_text::escape;
 
 /// What a key takes in a transaction besides itself and its value, in bytes.
 const OPERATION_BYTES: usize = 64;

@@ -4,6 +4,7 @@
 //! and a restore keeps it. The name of an encryption key identifies nothing, because distributions give every
 //! cluster's key the same one.
 
+use kelson_shared::base::key_text::escape;
 use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
@@ -13,7 +14,6 @@ use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::references::uid_of;
 use crate::backup::kubernetes::value::{Phase, encryption_key};
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::escape;
 
 /// Returns the key whose uid identifies the cluster.
 pub(super) fn identity_key(root: &Root) -> Vec<u8> {

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
+use kelson_shared::base::key_text::escape;
 
 use super::cluster::{Record, is_denied};
 use super::findings::{Findings, abridged};
@@ -18,7 +19,6 @@ use crate::backup::kubernetes::keys::{
 };
 use crate::backup::kubernetes::references::{Bond, Dependency, Metadata, Reference, RunningPod};
 use crate::backup::kubernetes::value::Phase;
-use kelson_member::base::key_text::escape;
 
 /// The resources whose objects rarely own others. Only a dependent that can be read makes their replacement a
 /// hazard.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kelson_shared::base::key_text::{escape, unescape};
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 
@@ -14,7 +15,6 @@ use crate::backup::kubernetes::value::Form;
 use crate::common::arguments::{Arguments, invalid};
 use crate::common::flag::{Flag, PREFIX};
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::{escape, unescape};
 
 /// The flags that select keys.
 #[rustfmt::skip]

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kelson_shared::base::key_text::escape;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
@@ -17,7 +18,6 @@ use super::selection::Selection;
 use crate::backup::kubernetes::keys::{CLAIMS, Root};
 use crate::backup::kubernetes::value::Phase;
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::escape;
 
 /// Checks the objects of `steps` themselves.
 pub(super) fn check_objects(

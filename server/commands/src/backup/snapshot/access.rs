@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::rpc::client::Client;
 use kelson_storage::auth::{Auth, ROOT};
 use tonic::Status;
-
-use kelson_member::api::client::Client;
-use kelson_member::base::key_text::bounded;
 
 /// The gain of a snapshot without auth over a cluster with auth.
 pub const AUTH_TURNED_OFF: &str = "auth is TURNED OFF, so every client that can connect gets full access";

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use kelson_shared::data::snapshot_file::SnapshotFile;
 use kelson_storage::etcd::ExportError;
 
 use super::rescue::{ALLOW_STALE, Rescue};
@@ -12,7 +13,6 @@ use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, IDENTITY, KEYS};
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::backup::file::SnapshotFile;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

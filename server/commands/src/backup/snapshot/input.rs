@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use kelson_shared::config::flags::quantity;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{Database, ExportError};
 use parking_lot::Mutex;
@@ -15,7 +16,6 @@ use crate::common::arguments::{Arguments, environment};
 use crate::common::flag::{Flag, IDENTITY, KEYS};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
-use kelson_member::config::flags::quantity;
 
 /// The flags that say how to read the snapshot.
 #[rustfmt::skip]

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 
+use kelson_shared::base::key_text::printable;
 use kelson_storage::etcd::{Database, KeyFilter, Merge, MergeError};
 
 use super::input::{self, Input};
@@ -14,7 +15,6 @@ use crate::common::command::{Command, Takes};
 use crate::common::connection;
 use crate::common::flag::{Flag, KEYS};
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::printable;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

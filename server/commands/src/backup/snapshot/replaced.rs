@@ -6,7 +6,13 @@
 use std::sync::Arc;
 
 use anyhow::bail;
+use kelson_migration::adoption::{Source, etcd_paths};
 use kelson_raft::offline::has_records;
+use kelson_shared::config::Config;
+use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::data::copies::MemberFiles;
+use kelson_shared::data::data_dir;
+use kelson_shared::data::data_dir::is_bbolt;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::encoding::Keyring;
 use kelson_storage::error::Fault;
@@ -18,11 +24,6 @@ use super::rescue::Rescue;
 use super::revision::higher_revision_hint;
 use super::users::PresentUsers;
 use crate::common::output::{CommandError, say};
-use kelson_member::config::Config;
-use kelson_member::config::bootstrap::Bootstrap;
-use kelson_member::data::copies::MemberFiles;
-use kelson_member::data::data_dir::{self, is_bbolt};
-use kelson_member::import::adoption::{Source, etcd_paths};
 
 /// What can be read of a stopped member of Kelson or of etcd.
 pub(super) struct Replaced {

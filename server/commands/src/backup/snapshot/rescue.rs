@@ -7,7 +7,11 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use kelson_migration::leave;
 use kelson_raft::offline::{Rescued, refuse_diverged_member};
+use kelson_shared::base::encryption;
+use kelson_shared::data::copies::MemberFiles;
+use kelson_shared::data::data_dir;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::encoding::Keyring;
@@ -18,10 +22,6 @@ use super::users::PresentUsers;
 use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
-use kelson_member::base::encryption;
-use kelson_member::data::copies::MemberFiles;
-use kelson_member::data::data_dir;
-use kelson_member::import::leave;
 
 /// Size of the writes of a snapshot, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;

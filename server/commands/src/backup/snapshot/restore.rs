@@ -2,6 +2,10 @@
 
 use std::io::{self, Write};
 
+use kelson_migration::restore::Restore;
+use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::config::{Config, Ending};
+use kelson_shared::data::owner::follow_restored_member;
 use kelson_storage::encoding::Encoding;
 use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
 use kelson_storage::revision::LONG_REVISION;
@@ -17,10 +21,6 @@ use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, KEYS, WRITE_OUT};
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::config::bootstrap::Bootstrap;
-use kelson_member::config::{Config, Ending};
-use kelson_member::data::owner::follow_restored_member;
-use kelson_member::import::restore::Restore;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

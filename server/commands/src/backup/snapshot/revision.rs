@@ -6,13 +6,13 @@
 //! nothing. Only a clock that is read once gives both: by the operator for `--new-revision`, or by the
 //! restore of a single member.
 
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::config::bootstrap::Bootstrap;
 use kelson_storage::etcd::{Database, Rewrite};
 use kelson_storage::revision::{LONG_REVISION, checked_recovery_revision, clock_revision};
 
 use crate::common::arguments::Arguments;
 use crate::common::output::CommandError;
-use kelson_member::base::clock::wall_time;
-use kelson_member::config::bootstrap::Bootstrap;
 
 /// The flags that raise the revision of a restored cluster, or roll its data back.
 #[derive(Clone, Copy, Debug)]

@@ -7,6 +7,8 @@ use anyhow::{anyhow, bail};
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::{RangeRequest, SnapshotRequest};
+use kelson_shared::data::snapshot_file::SnapshotFile;
+use kelson_shared::rpc::client::ALLOW_STALE;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::Database;
 use tonic::Code;
@@ -17,12 +19,9 @@ use crate::common::arguments::Arguments;
 use crate::common::blocking::Blocking;
 use crate::common::choice::Preference;
 use crate::common::command::{Command, Takes};
-use crate::common::connection;
 use crate::common::flag::{Flag, IDENTITY, KEYS};
 use crate::common::output::{CommandError, say};
-use crate::common::progress;
-use kelson_member::api::client::ALLOW_STALE;
-use kelson_member::backup::file::SnapshotFile;
+use crate::common::{connection, progress};
 
 /// Time within which the first block must come. The member reads its whole database before that.
 const FIRST_BLOCK_TIMEOUT: Duration = Duration::from_secs(1800);

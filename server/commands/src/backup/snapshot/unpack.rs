@@ -9,15 +9,15 @@ use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
+use kelson_shared::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
+use kelson_shared::base::input_file::InputFile;
+use kelson_shared::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
 use zip::ZipArchive;
 
 use crate::common::output::CommandError;
 use crate::common::progress;
-use kelson_member::base::envelope::{AGE_MAGIC, Identities, ZSTD_WINDOW_LOG_MAX};
-use kelson_member::base::input_file::InputFile;
-use kelson_member::data::data_dir::{HEAD_BYTES, starts_like_bbolt};
 
 /// Default limit of a copy, in bytes: 8 times the largest quota that etcd recommends.
 const UNPACKED_BYTES_MAX: u64 = 64 << 30;

@@ -3,6 +3,8 @@
 use std::io::Write;
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::client::Client;
+use kelson_shared::rpc::errors::ClientError;
 
 use super::printer::Printer;
 use super::{PLAIN, change, read, with_session};
@@ -12,8 +14,6 @@ use crate::common::connection;
 use crate::common::output::CommandError;
 use crate::common::render::json;
 use crate::common::session::Session;
-use kelson_member::api::client::Client;
-use kelson_member::rpc::errors::ClientError;
 
 /// The name of the user, and of the role, that may do everything.
 pub(super) const ROOT: &str = "root";

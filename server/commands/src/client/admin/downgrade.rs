@@ -4,6 +4,7 @@ use std::io::Write;
 
 use kelson_proto::etcdserverpb::DowngradeRequest;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use kelson_shared::rpc::client::Client;
 
 use super::printer::Printer;
 use super::{PLAIN, change, read};
@@ -11,7 +12,6 @@ use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::output::CommandError;
 use crate::common::render::json;
-use kelson_member::api::client::Client;
 
 #[rustfmt::skip]
 pub const GROUP: Command = Command {

@@ -7,6 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::config::flags::quantity;
+use kelson_shared::rpc::client::Access;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -22,9 +25,6 @@ use crate::common::render::fields::Fields;
 use crate::common::render::json;
 use crate::common::render::text::{go_duration, si_bytes};
 use crate::common::session::Session;
-use kelson_member::api::client::Access;
-use kelson_member::base::key_text::printable;
-use kelson_member::config::flags::quantity;
 
 /// Most endpoints that are called concurrently. A cluster has at most this many members.
 const CONCURRENCY_MAX: usize = 64;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use anyhow::bail;
 use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::client::{Client, within};
+use kelson_shared::rpc::errors::ClientError;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
 
@@ -21,8 +23,6 @@ use crate::common::render::json::{self, Field};
 use crate::common::render::text::lease_id;
 use crate::common::rpc_status::{is_about_token, is_transient};
 use crate::common::session::{NoSession, RETRY_PAUSE, Session};
-use kelson_member::api::client::{Client, within};
-use kelson_member::rpc::errors::ClientError;
 
 /// Longest TTL, in seconds. Source: etcd's `MaxLeaseTTL`.
 const TTL_SECONDS_MAX: u64 = 9_000_000_000;

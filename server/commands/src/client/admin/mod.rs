@@ -20,6 +20,8 @@ mod targets;
 pub mod user;
 
 use futures::FutureExt;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::rpc::client::{Access, Client};
 use tonic::{Response, Status};
 
 use crate::common::arguments::Arguments;
@@ -28,8 +30,6 @@ use crate::common::connection;
 use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
 use crate::common::output::CommandError;
 use crate::common::session::{KEEPALIVE_INTERVAL, Session};
-use kelson_member::api::client::{Access, Client};
-use kelson_member::base::runtime::Runtime;
 
 /// `--write-out` of a command with neither fields nor a table.
 const OUTPUT: &[Flag] = &Flag::with_variables(ETCDCTL, [WRITE_OUT]);

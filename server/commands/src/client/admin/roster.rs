@@ -7,15 +7,15 @@ use anyhow::anyhow;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kelson_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse, StatusRequest};
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Client, Dialer, cause, within};
+use kelson_shared::rpc::errors::ClientError;
 use tonic::Status;
 
 use crate::common::output::CommandError;
 use crate::common::rpc_status::is_about_user;
 use crate::common::session::Session;
 use crate::diagnosis::status::client::{Reports, parse};
-use kelson_member::api::client::{Client, Dialer, cause, within};
-use kelson_member::config::urls::Url;
-use kelson_member::rpc::errors::ClientError;
 
 /// Age in seconds from which a health report no longer shows that its member runs. A frozen member's
 /// connection stays open for longer.

@@ -5,6 +5,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use super::targets::{CLUSTER, Targets, cause_at};
@@ -19,8 +21,6 @@ use crate::common::progress;
 use crate::common::render::text::go_duration;
 use crate::common::rpc_status::has_unknown_outcome;
 use crate::common::session::Session;
-use kelson_member::base::key_text::printable;
-use kelson_member::rpc::errors::ClientError;
 
 #[rustfmt::skip]
 pub const COMPACT: Command = Command {

@@ -1,14 +1,15 @@
 //! [`Targets`]: the endpoints of a command that calls each of them, from `--endpoints` or from the member
 //! list.
 
+use kelson_shared::base::key_text::printable;
+use kelson_shared::rpc::client::{Access, Dialer};
+
 use super::roster::Roster;
 use crate::common::arguments::Arguments;
 use crate::common::connection::{self, NamedEndpoint};
 use crate::common::flag::Flag;
 use crate::common::output::CommandError;
 use crate::common::session::Session;
-use kelson_member::api::client::{Access, Dialer};
-use kelson_member::base::key_text::printable;
 
 #[rustfmt::skip]
 pub(super) const CLUSTER: Flag = Flag::switch("cluster", "false", "Use the client URLs of all members instead of the endpoints. A witness has none.");

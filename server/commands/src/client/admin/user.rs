@@ -5,6 +5,9 @@ use std::io::{self, IsTerminal, Write};
 
 use kelson_proto::authpb::UserAddOptions;
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::base::secret::BOM;
+use kelson_shared::rpc::client::Client;
 
 use super::printer::Printer;
 use super::{FIELDS_OUTPUT, PLAIN, WITH_FIELDS, change, read, role, with_session};
@@ -15,9 +18,6 @@ use crate::common::flag::Flag;
 use crate::common::output::CommandError;
 use crate::common::prompt::read_password;
 use crate::common::render::json;
-use kelson_member::api::client::Client;
-use kelson_member::base::key_text::printable;
-use kelson_member::base::secret::BOM;
 
 #[rustfmt::skip]
 const INTERACTIVE: Flag = Flag::switch("interactive", "true", "Ask for the password twice. With =false, read one line of standard input.");

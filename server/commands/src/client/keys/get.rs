@@ -6,6 +6,8 @@ use std::io::Write;
 use kelson_proto::etcdserverpb::RangeRequest;
 use kelson_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kelson_proto::mvccpb::KeyValue;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::rpc::client::{Client, RESPONSE_BYTES_MAX};
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -17,8 +19,6 @@ use crate::common::connection;
 use crate::common::flag::Flag;
 use crate::common::output::CommandError;
 use crate::common::session::Session;
-use kelson_member::api::client::{Client, RESPONSE_BYTES_MAX};
-use kelson_member::base::runtime::Runtime;
 
 /// Keys in the first page. A shorter listing takes one request.
 const PAGE_KEYS_FIRST: i64 = 1_000;

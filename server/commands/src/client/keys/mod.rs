@@ -9,11 +9,11 @@ pub mod watch;
 pub mod write;
 
 use bytes::Bytes;
+use kelson_shared::config::flags::quantity;
 
 use crate::common::arguments::Arguments;
 use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
 use crate::common::output::CommandError;
-use kelson_member::config::flags::quantity;
 
 #[rustfmt::skip]
 const OUTPUT_FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [

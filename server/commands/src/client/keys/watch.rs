@@ -11,6 +11,8 @@ use kelson_proto::etcdserverpb::watch_client::WatchClient;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kelson_proto::mvccpb::Event;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::rpc::client::{RESPONSE_BYTES_MAX, within};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
@@ -26,8 +28,6 @@ use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
 use crate::common::rpc_status::{is_about_token, is_transient};
 use crate::common::session::{KEEPALIVE_INTERVAL, NoSession, RETRY_PAUSE, Session};
-use kelson_member::api::client::{RESPONSE_BYTES_MAX, within};
-use kelson_member::base::runtime::Runtime;
 
 /// The interval of pings and the time limit of each, without `--keepalive-time`. They detect a frozen member.
 /// Source: etcdctl.

@@ -4,6 +4,9 @@
 use std::io::{self, IsTerminal, Read, Write};
 
 use kelson_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::rpc::client::Client;
 
 use super::printer::Printer;
 use super::{FROM_KEY, KeyRange, OUTPUT_FLAGS, PREFIX};
@@ -13,9 +16,6 @@ use crate::common::connection;
 use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
 use crate::common::session::Session;
-use kelson_member::api::client::Client;
-use kelson_member::base::key_text::bounded;
-use kelson_member::base::runtime::Runtime;
 
 /// Most bytes that are read as a value. By default, a member accepts 1.5 MiB.
 const VALUE_BYTES_MAX: usize = 128 << 20;

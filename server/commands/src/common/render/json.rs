@@ -3,8 +3,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kelson_member::base::escape::json_for_terminal;
 use kelson_proto::etcdserverpb::ResponseHeader;
+use kelson_shared::base::escape::json_for_terminal;
 
 /// The name of an object's field, and the text of its value.
 pub(crate) type Field<'a> = (&'a str, String);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kelson_member::base::escape::{controls_terminal, push_hex_escapes};
-use kelson_member::base::key_text::is_printable;
+use kelson_shared::base::escape::{controls_terminal, push_hex_escapes};
+use kelson_shared::base::key_text::is_printable;
 
 /// Returns `\xNN` for each of `bytes`.
 pub(crate) fn hex_escaped(bytes: &[u8]) -> String {

@@ -1,8 +1,8 @@
 //! [`Check`]: the label and the page of the manual of each finding that only the doctor makes. The problems
 //! that members report themselves have those in
-//! [`ProblemKind`](kelson_member::base::problem_kind::ProblemKind).
+//! [`ProblemKind`](kelson_shared::status::problem_kind::ProblemKind).
 
-use kelson_member::frontend::http::wait;
+use kelson_shared::status::wait;
 
 /// A kind of finding.
 #[derive(Clone, Copy)]

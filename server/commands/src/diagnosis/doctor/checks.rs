@@ -4,17 +4,18 @@
 
 use std::collections::BTreeSet;
 
+use kelson_shared::base::dial_cause::TOO_OLD_REMEDY;
+use kelson_shared::base::version::{KELSON_VERSION, is_too_old};
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report::{Listener, Member, Problem, Report};
+use kelson_shared::status::units::{micros, seconds};
+
 use super::check::Check;
 use super::endpoint::endpoint_remedy;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{ClusterReports, Waiting};
-use kelson_member::base::dial_cause::TOO_OLD_REMEDY;
-use kelson_member::base::problem_kind::ProblemKind;
-use kelson_member::base::version::{KELSON_VERSION, is_too_old};
-use kelson_member::frontend::status_page::report::{Listener, Member, Problem, Report};
-use kelson_member::frontend::status_page::units::{micros, seconds};
 
 /// Median fsync latency from which a disk is worth replacing, in microseconds. Source: etcd's hardware
 /// guidance.

@@ -3,12 +3,13 @@
 //! The finding stays advice after the expiry.
 //! etcd's Go client reads its file again at each handshake, so that file may be renewed already.
 
+use kelson_shared::status::problem::expiry;
+
 use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::Advice;
 use super::sides::Side;
 use crate::diagnosis::status::client_certificates::in_use;
-use kelson_member::frontend::status_page::problem::expiry;
 
 /// Most certificates that get a finding of their own.
 const FINDINGS_MAX: usize = 10;

@@ -1,11 +1,12 @@
 //! Finds the members whose wall clocks are wrong, from the offsets that the members have measured. No I/O.
 
+use kelson_shared::status::problem::CLOCK_SKEW_MS_MAX;
+use kelson_shared::status::report::Report;
+use kelson_shared::status::units::seconds;
+
 use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::Advice;
-use kelson_member::frontend::status_page::problem::CLOCK_SKEW_MS_MAX;
-use kelson_member::frontend::status_page::report::Report;
-use kelson_member::frontend::status_page::units::seconds;
 
 const REMEDY: &str = "Synchronize the clocks with NTP. JWTs, certificates and the archive depend on them.";
 
@@ -50,8 +51,9 @@ fn offsets(report: &Report) -> Vec<(i64, &str)> {
 
 #[cfg(test)]
 mod tests {
+    use kelson_shared::status::report::Member;
+
     use super::*;
-    use kelson_member::frontend::status_page::report::Member;
 
     #[test]
     fn a_member_is_blamed_only_against_a_majority() {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kelson_shared::status::problem_kind::ProblemKind;
+
 use super::finding::Finding;
 use super::network::Network;
 use super::sides::{self, Side};
 use super::survey::ClusterReports;
 use super::{checks, client_certificates, clocks, problems, replicas, restart};
-use kelson_member::base::problem_kind::ProblemKind;
 
 /// Returns all findings. Each fault is reported once, for the member that has it.
 pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {

@@ -1,7 +1,8 @@
 //! What to do about an endpoint that gave the doctor no report.
 
+use kelson_shared::base::dial_cause::{Cause, TOO_OLD_REMEDY};
+
 use crate::diagnosis::status::client::TOO_OLD_WORDS;
-use kelson_member::base::dial_cause::{Cause, TOO_OLD_REMEDY};
 
 /// Returns the remedy for `error`, with which an endpoint gave no report.
 pub(super) fn endpoint_remedy(error: &str) -> &'static str {

@@ -3,15 +3,15 @@
 
 use std::fmt::Write;
 
+use kelson_shared::base::escape::json_for_terminal;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::base::manual::advice_lines;
+use kelson_shared::status::problem_kind::ProblemKind;
+pub(super) use kelson_shared::status::problem_kind::Severity;
+use kelson_shared::status::report::Report;
 use serde::Serialize;
 
 use super::check::Check;
-use kelson_member::base::escape::json_for_terminal;
-use kelson_member::base::key_text::printable;
-use kelson_member::base::manual::advice_lines;
-use kelson_member::base::problem_kind::ProblemKind;
-pub(super) use kelson_member::base::problem_kind::Severity;
-use kelson_member::frontend::status_page::report::Report;
 
 /// One thing that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -21,6 +21,9 @@ mod tests;
 
 use std::io::Write;
 
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::rpc::client::ServerHosts;
+
 use self::finding::Diagnosis;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
@@ -28,8 +31,6 @@ use crate::common::connection;
 use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
 use crate::common::output::{CommandError, print};
 use crate::diagnosis::status::client::Reports;
-use kelson_member::api::client::ServerHosts;
-use kelson_member::base::runtime::Runtime;
 
 pub const COMMAND: Command = Command {
     name: "doctor",

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kelson_shared::base::dial_cause::Cause;
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report::{Member, Report};
+
 use super::finding::Finding;
 use super::sides::Side;
-use kelson_member::base::dial_cause::Cause;
-use kelson_member::base::problem_kind::ProblemKind;
-use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// Most failed dials that one finding lists.
 const LISTED_MAX: usize = 6;

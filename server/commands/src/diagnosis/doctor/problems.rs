@@ -7,10 +7,11 @@
 
 use std::collections::BTreeSet;
 
+use kelson_shared::status::problem::frequent_elections;
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report::{Problem, Report};
+
 use super::finding::Finding;
-use kelson_member::base::problem_kind::ProblemKind;
-use kelson_member::frontend::status_page::problem::frequent_elections;
-use kelson_member::frontend::status_page::report::{Problem, Report};
 
 /// The kinds of problem that [`merge`] ignores. A single report cannot tell who is at fault: if A cannot
 /// reach B, either of them may be cut off. The doctor's other checks derive these by comparing all reports.

@@ -1,9 +1,10 @@
 //! The advice about read replicas. No I/O.
 
+use kelson_shared::status::report::{Member, Report};
+
 use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::Advice;
-use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// Returns the advice about the members that `report` lists.
 pub(super) fn advice(report: &Report) -> impl Iterator<Item = Finding> {

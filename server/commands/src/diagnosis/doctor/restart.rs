@@ -3,14 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kelson_shared::base::dial_cause::Cause;
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report::{FailedDial, Report};
+
 use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
-use kelson_member::base::dial_cause::Cause;
-use kelson_member::base::escape::shell_word;
-use kelson_member::base::problem_kind::ProblemKind;
-use kelson_member::frontend::status_page::report::{FailedDial, Report};
 
 /// A failed test dial, with the report of the member that has made it.
 type Failure<'r> = (&'r Report, &'r FailedDial);

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use kelson_shared::status::report::{Member, Report};
+use kelson_shared::status::units::bytes;
+
 use super::check::Check;
 use super::finding::Finding;
 use super::finding::Severity::{Advice, Fault};
-use kelson_member::frontend::status_page::report::{Member, Report};
-use kelson_member::frontend::status_page::units::bytes;
 
 /// The reports of members that belong together. A healthy cluster is one side.
 pub(super) struct Side<'r> {

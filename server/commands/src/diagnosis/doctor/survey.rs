@@ -1,12 +1,12 @@
 //! [`ClusterReports`]: the status reports of all members that can be reached.
 
 use futures::future::join_all;
+use kelson_shared::config::urls::Url;
+use kelson_shared::status::report::{Member, Report};
+use kelson_shared::status::wait::Wait;
 
 use crate::diagnosis::status::client::{NoReport, Reports, parse};
 use crate::diagnosis::status::members::{MEMBERS_MAX, Missing, fetch, fetch_from_member, ids};
-use kelson_member::config::urls::Url;
-use kelson_member::frontend::http::wait::Wait;
-use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// What the members have said.
 #[derive(Default)]

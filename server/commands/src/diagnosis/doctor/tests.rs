@@ -1,15 +1,16 @@
 //! Tests of the diagnosis, on reports that are made up.
 
+use kelson_shared::config::urls::Url;
+use kelson_shared::status::report::{
+    ClientCertificate, ClientCertificates, Election, FailedDial, Link, Listener, Member, Problem, Quotas,
+    Report, Snapshot,
+};
+use kelson_shared::status::wait::{Reason, Wait};
+
 use super::diagnosis::diagnose;
 use super::finding::Finding;
 use super::finding::Severity::Fault;
 use super::survey::{ClusterReports, Waiting};
-use kelson_member::config::urls::Url;
-use kelson_member::frontend::http::wait::{Reason, Wait};
-use kelson_member::frontend::status_page::report::{
-    ClientCertificate, ClientCertificates, Election, FailedDial, Link, Listener, Member, Problem, Quotas,
-    Report, Snapshot,
-};
 
 const NOW_MS: u64 = 1_000_000_000;
 

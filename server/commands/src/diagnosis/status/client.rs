@@ -8,19 +8,19 @@ use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::base::escape::{QUERY_VALUE_ESCAPES, percent_encoded};
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old};
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, Dialer, ServerHosts};
+use kelson_shared::status::page::{LOGIN_PATH, REPORT_PATH};
+use kelson_shared::status::report::{Failure, Login, Problem, Report, Session};
+use kelson_shared::status::wait::Wait;
 use parking_lot::Mutex;
 
 use crate::common::connection::{
     CA_REMEDY, certificate_advice, is_tls_failure, setup_mistake, untrusted_issuer,
 };
-use kelson_member::api::client::{Access, Dialer, ServerHosts};
-use kelson_member::base::escape::{QUERY_VALUE_ESCAPES, percent_encoded};
-use kelson_member::base::key_text::bounded;
-use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old};
-use kelson_member::config::urls::Url;
-use kelson_member::frontend::http::wait::Wait;
-use kelson_member::frontend::status_page::page::{LOGIN_PATH, REPORT_PATH};
-use kelson_member::frontend::status_page::report::{Failure, Login, Problem, Report, Session};
 
 /// Largest response that is read, in bytes. A report has less than 2 MiB.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;

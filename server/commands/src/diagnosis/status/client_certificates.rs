@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kelson_member::base::key_text::readable;
-use kelson_member::frontend::status_page::report::{ClientCertificate, Report};
+use kelson_shared::base::key_text::readable;
+use kelson_shared::status::report::{ClientCertificate, Report};
 
 /// Most addresses that a description names.
 const ADDRESSES_MAX: usize = 3;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use kelson_shared::status::report::{Breakdown, Clients, Member, Report};
 use serde::Serialize;
 use tokio::time::timeout;
 
 use super::client::{NoReport, Reports};
 use super::members::{MEMBERS_MAX, Missing, fetch, fetch_from_member, ids};
-use kelson_member::frontend::status_page::report::{Breakdown, Clients, Member, Report};
 
 /// Time for another member to respond at its own URLs, and again at the given endpoints. It is shorter than
 /// `--command-timeout`, because the report that has already arrived waits for it.

@@ -1,9 +1,10 @@
 //! Fetches the report of a member that another report lists, at the client URLs that it advertises.
 
+use kelson_shared::config::urls::Url;
+use kelson_shared::status::report::{Member, Report};
+use kelson_shared::status::wait::Wait;
+
 use super::client::{NoReport, Reports, parse};
-use kelson_member::config::urls::Url;
-use kelson_member::frontend::http::wait::Wait;
-use kelson_member::frontend::status_page::report::{Member, Report};
 
 /// Most members that are asked, whatever a report lists.
 pub(crate) const MEMBERS_MAX: usize = 64;

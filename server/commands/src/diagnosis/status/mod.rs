@@ -14,14 +14,15 @@ mod text;
 
 use std::io::Write;
 
+use kelson_shared::base::escape::json_for_terminal;
+use kelson_shared::base::runtime::Runtime;
+
 use self::client::{Reports, parse};
 use crate::common::arguments::{Arguments, plain};
 use crate::common::command::{Command, Takes};
 use crate::common::connection;
 use crate::common::flag::{ETCDCTL, Flag, PREFIX, WRITE_OUT};
 use crate::common::output::CommandError;
-use kelson_member::base::escape::json_for_terminal;
-use kelson_member::base::runtime::Runtime;
 
 #[rustfmt::skip]
 pub const COMMAND: Command = Command {

@@ -13,14 +13,14 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use http::{Method, Request, StatusCode, header};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kelson_shared::base::query::Query;
+use kelson_shared::base::reply::{Reply, not_found};
+use kelson_shared::status::page::{REPORT_PATH, failure, file, json, parse_prefix, protect};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::client::{Reports, parse};
 use crate::common::output::{CommandError, print};
-use kelson_member::base::reply::{Reply, not_found};
-use kelson_member::frontend::http::query::Query;
-use kelson_member::frontend::status_page::page::{REPORT_PATH, failure, file, json, parse_prefix, protect};
 
 /// Most connections that are served at once. The others wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;

@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 
+use kelson_shared::base::key_text::printable;
+use kelson_shared::base::manual::advice_lines;
+use kelson_shared::status::report::{Breakdown, Member, Point, Report};
+use kelson_shared::status::units::{bytes, micros, percent, seconds};
+
 use super::load::Load;
-use kelson_member::base::key_text::printable;
-use kelson_member::base::manual::advice_lines;
-use kelson_member::frontend::status_page::report::{Breakdown, Member, Point, Report};
-use kelson_member::frontend::status_page::units::{bytes, micros, percent, seconds};
 
 /// Number of the newest points whose mean rate and highest latency are shown: 1 minute.
 const POINTS_SHOWN: usize = 30;
@@ -100,7 +101,7 @@ fn backup_rows(report: &Report) -> Rows {
     let mut rows = vec![row!["Backup", schedule_text]];
     if let Some(archive) = &report.archive {
         let newest = archive.newest_time_ms.map_or("nothing restorable yet".to_owned(), |time| {
-            format!("restorable until {}, {}", kelson_member::archive::time::format(time), ago(report, time))
+            format!("restorable until {}, {}", kelson_archive::time::format(time), ago(report, time))
         });
         let timeline = archive.timeline.as_deref().unwrap_or("none");
         rows.push(row!["Archive", format!("{newest}, timeline {timeline}")]);

@@ -1,8 +1,9 @@
 //! Finds all mistakes in a member's settings. Startup reports only the first, so this removes the setting
 //! that causes each mistake, and loads the rest again.
 
-use kelson_member::config::flags::{self, Support};
-use kelson_member::config::{self, Config, Ending};
+use kelson_shared::config;
+use kelson_shared::config::flags::Support;
+use kelson_shared::config::{Config, Ending, flags};
 
 /// Most mistakes that are reported.
 const MISTAKES_MAX: usize = 32;

@@ -3,16 +3,17 @@
 
 use anyhow::bail;
 use futures::future::join_all;
+use kelson_migration::adoption;
+use kelson_migration::adoption::Source;
 use kelson_proto::peer::AdoptionReply;
 use kelson_raft::import::exchange::has_considered;
 use kelson_raft::network::transport::Transport;
+use kelson_shared::config::flags::releases::Release;
 use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
 
 use super::hashes;
 use super::peer::{self, Software};
-use kelson_member::config::flags::releases::Release;
-use kelson_member::import::adoption::{self, Source};
 
 /// What the members have reported.
 #[derive(Default)]

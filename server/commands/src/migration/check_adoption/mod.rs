@@ -11,6 +11,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_migration::adoption;
+use kelson_migration::adoption::{Source, V2_KEYS};
+use kelson_migration::shadow_dir::ShadowDir;
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::config::Config;
+use kelson_shared::config::flags::releases::Release;
+use kelson_shared::config::tls_policy::Policy;
+use kelson_shared::tls::peers::PeerTransport;
+use kelson_shared::tls::{expiry, setup};
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
@@ -21,17 +32,6 @@ pub use self::peer::Hash;
 use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::output::{CommandError, print};
-use kelson_member::base::clock::wall_time;
-use kelson_member::base::key_text::printable;
-use kelson_member::base::runtime::Runtime;
-use kelson_member::config::Config;
-use kelson_member::config::flags::releases::Release;
-use kelson_member::config::tls_policy::Policy;
-use kelson_member::import::adoption::{self, Source, V2_KEYS};
-use kelson_member::import::shadow_dir::ShadowDir;
-use kelson_member::security::tls::expiry;
-use kelson_member::security::tls::peers::PeerTransport;
-use kelson_member::security::tls::setup;
 
 /// The checks of a start that only the member's own code can make. Each returns why the start would fail.
 #[derive(Clone, Copy)]

@@ -5,13 +5,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use kelson_migration::adoption::etcd_peer;
 use kelson_proto::peer::AdoptionReply;
 use kelson_raft::import::exchange;
 use kelson_raft::network::transport::Transport;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use kelson_member::import::adoption::etcd_peer;
 
 /// Time limit for a response that takes no work.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);

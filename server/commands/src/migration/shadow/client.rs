@@ -6,7 +6,9 @@ use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::watch_client::WatchClient;
-use kelson_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use kelson_proto::etcdserverpb::watch_request::RequestUnion;
+use kelson_proto::etcdserverpb::{self as pb};
+use kelson_shared::rpc::client::{Access, Client, Dialer, Reply, cause, within};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
@@ -14,7 +16,6 @@ use tonic::{Status, Streaming};
 
 use super::outcome::Interruption;
 use crate::common::connection::ca_mistake;
-use kelson_member::api::client::{Access, Client, Dialer, Reply, cause, within};
 
 /// Largest response that is read, in bytes. etcd splits events at its request limit, and a range asks for few
 /// keys.

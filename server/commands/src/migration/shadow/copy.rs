@@ -5,6 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use kelson_migration::replay::Replay;
+use kelson_migration::shadow_dir::ShadowDir;
 use kelson_storage::disk::owner;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::error::Fault;
@@ -14,8 +16,6 @@ use tokio::time::Instant;
 
 use super::client::{Etcd, Received};
 use super::outcome::{Interruption, warn};
-use kelson_member::import::replay::Replay;
-use kelson_member::import::shadow_dir::ShadowDir;
 
 /// The shortest lease under etcd's default election timeout, in seconds. An adoption checks it against the
 /// real one.

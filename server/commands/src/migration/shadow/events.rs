@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_proto::{etcdserverpb as pb, mvccpb};
+use kelson_shared::base::key_text;
 use kelson_storage::key_value::KeyValue;
 use kelson_storage::revision::Revision;
 use kelson_storage::store::StoreReader;
@@ -15,7 +16,6 @@ use tonic::Streaming;
 
 use super::client::{ALL, Etcd, Received, revision_of};
 use super::outcome::Interruption;
-use kelson_member::base::key_text;
 
 /// Time without an event after which etcd is asked whether it has that revision.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use kelson_migration::replay::{Doubt, Replay};
+use kelson_migration::shadow_dir::{Anchor, ShadowDir, State};
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::command::Command;
 use kelson_storage::error::Fault;
@@ -20,8 +22,6 @@ use super::log::{self, Log};
 use super::metrics::{Metrics, Phase};
 use super::options::Options;
 use super::outcome::{Event, Interruption, say};
-use kelson_member::import::replay::{Doubt, Replay};
-use kelson_member::import::shadow_dir::{Anchor, ShadowDir, State};
 
 /// Most entries that are replayed between two comparisons.
 const BATCH_ENTRIES: usize = 1000;

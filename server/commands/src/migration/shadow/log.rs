@@ -5,13 +5,13 @@
 
 use std::path::Path;
 
+use kelson_migration::shadow_dir::Anchor;
 use kelson_proto::etcdserverpb as pb;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::{Follower, Payload};
 use kelson_storage::revision::LogPosition;
 
 use super::outcome::Interruption;
-use kelson_member::import::shadow_dir::Anchor;
 
 /// How many entries before a new copy's last are searched for an anchor. A smaller number is tried if etcd
 /// lacks them.

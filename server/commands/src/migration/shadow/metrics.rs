@@ -10,13 +10,12 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::metrics_text::Text;
+use kelson_shared::config::urls::Url;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-
-use kelson_member::base::clock::wall_time;
-use kelson_member::config::urls::Url;
-use kelson_member::frontend::metrics::Text;
 
 /// Most connections at a time on one listener.
 const CONNECTIONS_MAX: usize = 16;

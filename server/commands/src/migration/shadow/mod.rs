@@ -18,6 +18,9 @@ mod supervise;
 use std::sync::Arc;
 
 use anyhow::Context;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::base::signals::Signals;
 use kelson_storage::disk::owner;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -29,9 +32,6 @@ pub use self::outcome::{EVENTS_VARIABLE, Event};
 use crate::common::command::{Command, Takes};
 use crate::common::connection;
 use crate::common::output::CommandError;
-use kelson_member::base::blocking::spawn_blocking;
-use kelson_member::base::runtime::Runtime;
-use kelson_member::server::signals::Signals;
 
 pub const COMMAND: Command = Command {
     name: "shadow",

@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kelson_shared::config::flags::quantity;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::Access;
+
 use crate::common::arguments::{Arguments, plain};
 use crate::common::connection;
 use crate::common::flag::Flag;
 use crate::common::output::CommandError;
-use kelson_member::api::client::Access;
-use kelson_member::config::flags::quantity;
-use kelson_member::config::urls::Url;
 
 #[rustfmt::skip]
 pub(super) const FLAGS: &[Flag] = &[

@@ -78,5 +78,5 @@ pub(super) fn say(line: &str) {
 
 /// Prints anything else on standard error, with control characters escaped, since it can quote etcd.
 pub(super) fn warn(line: &str) {
-    let _ = writeln!(io::stderr(), "kelson shadow: {}", kelson_member::base::key_text::printable(line));
+    let _ = writeln!(io::stderr(), "kelson shadow: {}", kelson_shared::base::key_text::printable(line));
 }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use kelson_migration::replay::Replay;
+use kelson_migration::shadow_dir::{ShadowDir, State};
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::Follower;
 
@@ -13,8 +15,6 @@ use super::metrics::{Metrics, Phase};
 use super::options::Options;
 use super::outcome::{Interruption, say, warn};
 use crate::common::output::CommandError;
-use kelson_member::import::replay::Replay;
-use kelson_member::import::shadow_dir::{ShadowDir, State};
 
 /// Pause before etcd is called again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

@@ -4,6 +4,11 @@
 use std::io::Write;
 
 use anyhow::{anyhow, bail};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
+use kelson_shared::config::NEW_REVISION_MAX;
 
 use super::restore::reported_revision;
 use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
@@ -16,11 +21,6 @@ use crate::cluster::world::{Data, Goal, Intent, Recovery};
 use crate::setup::directory::Directory;
 use crate::setup::names::MemberAddress;
 use crate::setup::{members, syntax_error};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
-use kelson_commands::common::output::CommandError;
-use kelson_member::config::NEW_REVISION_MAX;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

@@ -1,9 +1,11 @@
 //! `--set`, which `apply` and `adopt` share.
 
-use crate::setup::env_file;
 use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
-use kelson_member::config::flags::{self, quantity};
+use kelson_shared::config::flags;
+use kelson_shared::config::flags::quantity;
+
+use crate::setup::env_file;
 
 #[rustfmt::skip]
 pub(super) const SET: Flag = Flag::value("set", "", "NAME=VALUE: first set this variable in each member's kelson.env. An \

@@ -1,7 +1,7 @@
 //! Refuses a run that would put releases into one cluster that are not adjacent. The newer member would
 //! refuse the older ones, and the next restart would cost the quorum.
 
-use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old, skips_a_release};
+use kelson_shared::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old, skips_a_release};
 
 use super::situation::Situation;
 use crate::cluster::world::{THE_BINARY, World, version_numbers};

@@ -13,6 +13,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use kelson_shared::base::escape::hex;
+
 use self::item::{Item, Value};
 use self::record::{Mark, Record, Standing};
 use self::rules::{Difference, Doubt, Occasion, Verdict};
@@ -22,7 +24,6 @@ use super::world::{Data, Intent};
 use crate::setup::certificate::Certificate;
 use crate::setup::peer_list;
 use crate::setup::trust_log::{Change, Log};
-use kelson_member::base::escape::hex;
 
 /// The file of a copy of the cluster directory that is known not to be older than the record.
 const COPY_MARK: &str = ".recorded";

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::hmac;
+use kelson_shared::base::escape::hex;
 
 use super::item::{Item, Value};
-use kelson_member::base::escape::hex;
 
 /// Most lines for one item of one member. A value that only older lines have counts as new again.
 const LINES_MAX: usize = 200;

@@ -5,10 +5,10 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, bail};
+use kelson_shared::base::version::{RELEASE_BUILD, TUNED_BUILD, UNOPTIMIZED_BUILD};
+use kelson_shared::config::flags::usage;
 
 use crate::setup::digest::sha256_hex_of_file;
-use kelson_member::base::version::{RELEASE_BUILD, TUNED_BUILD, UNOPTIMIZED_BUILD};
-use kelson_member::config::flags::usage;
 
 /// The machines that get the binary.
 #[derive(Clone, Copy, PartialEq, Eq)]

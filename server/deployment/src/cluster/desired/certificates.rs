@@ -7,10 +7,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
-
-use kelson_member::config::tls::{KeyPairFiles, Security, TlsSettings};
-use kelson_member::config::tls_policy::Policy;
-use kelson_member::security::tls::Acceptor;
+use kelson_shared::config::tls::{KeyPairFiles, Security, TlsSettings};
+use kelson_shared::config::tls_policy::Policy;
+use kelson_shared::tls::Acceptor;
 
 /// The name of a file in a member's directory, and its contents.
 type NamedFile<'a> = (&'a String, &'a Vec<u8>);

@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
+use kelson_shared::base::escape::hex;
+use kelson_shared::config::tls::KeyPairFiles;
+use kelson_shared::rpc::client::Access;
 use tempfile::TempDir;
 use time::OffsetDateTime;
 
@@ -12,9 +15,6 @@ use crate::setup::certificate::Certificate;
 use crate::setup::cluster_env::{ClusterEnv, file_at_top};
 use crate::setup::directory::Directory;
 use crate::setup::rotation::Rotation;
-use kelson_member::api::client::Access;
-use kelson_member::base::escape::hex;
-use kelson_member::config::tls::KeyPairFiles;
 
 /// The files that `cluster.env` names, with the changes that are planned for them.
 pub(crate) struct Credentials {

@@ -1,10 +1,11 @@
 //! [`Destinations`]: where a member's settings send its backups.
 
+use kelson_archive::variables::Role;
+use kelson_shared::config::archive::Location;
+use kelson_shared::config::flags::quantity;
+
 use crate::setup::backup_key::RECIPIENT;
 use crate::setup::env_file::Variables;
-use kelson_member::archive::variables::Role;
-use kelson_member::config::archive::Location;
-use kelson_member::config::flags::quantity;
 
 /// The settings that turn backups on.
 pub(crate) const ARCHIVE_URL: &str = "ETCD_ARCHIVE_URL";

@@ -5,6 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use kelson_shared::base::encryption::KeySource;
+use kelson_shared::config::diagnostics::Note;
+use kelson_shared::config::flags::{quantity, suggest};
+use kelson_shared::config::urls::Url;
+use kelson_shared::config::{Config, flags};
 
 use super::{MemberLocation, certificates};
 use crate::cluster::world::Role;
@@ -16,11 +21,6 @@ use crate::setup::environment::is_loopback;
 use crate::setup::settings::{self, Files, Sources, Unit, delivered_path};
 use crate::setup::trust_log::{self, Log};
 use crate::setup::{clients, data_keys};
-use kelson_member::base::encryption::KeySource;
-use kelson_member::config::Config;
-use kelson_member::config::diagnostics::Note;
-use kelson_member::config::flags::{self, quantity, suggest};
-use kelson_member::config::urls::Url;
 
 /// The URLs at which this program calls a member.
 #[derive(Clone)]

@@ -11,6 +11,8 @@ mod scope;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, anyhow, bail};
+use kelson_commands::common::output::say;
+use kelson_shared::base::escape::shell_word;
 
 pub(super) use self::credentials::Credentials;
 pub(super) use self::member::{ClientUrls, DesiredMember, checked_address};
@@ -22,8 +24,6 @@ use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, INITIAL_CLUSTER, listed_peers};
 use crate::setup::names::check_login;
 use crate::setup::settings;
-use kelson_commands::common::output::say;
-use kelson_member::base::escape::shell_word;
 
 /// The files of the directory that must never reach a machine.
 const WORKSTATION_KEYS: [&str; 3] = ["peer-ca.key", "client-ca.key", ARCHIVE_KEY];

@@ -9,6 +9,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
+use kelson_commands::migration::check_adoption::Hash;
+use kelson_shared::config::ids;
+use kelson_shared::config::urls::Url;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
@@ -17,9 +20,6 @@ use crate::durable;
 use crate::host_migration::protocol::Server;
 use crate::setup::environment::{INITIAL_CLUSTER, listed_peers};
 use crate::setup::gitignore;
-use kelson_commands::migration::check_adoption::Hash;
-use kelson_member::config::ids;
-use kelson_member::config::urls::Url;
 
 const FILE: &str = "unfinished.json";
 

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kelson_commands::migration::check_adoption::Hash;
+use kelson_shared::status::units;
+
 use super::fleet::{Fleet, Site};
 use super::hashes;
 use crate::host_migration::protocol::{Findings, Manager, Request, Server, State, Survey};
-use kelson_commands::migration::check_adoption::Hash;
-use kelson_member::frontend::status_page::units;
 
 /// What the checks of all machines have found.
 #[derive(Default)]

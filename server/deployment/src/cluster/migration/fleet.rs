@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use kelson_commands::common::output::say;
+use kelson_shared::base::key_text::printable;
+use kelson_shared::config::urls::Url;
 use tokio::time::Instant;
 
 use super::decide::{Machine, World};
@@ -16,9 +19,6 @@ use crate::host_migration::protocol::{
     API_SERVER_MANIFEST, ApiServer, Data, KUBELET_TIMEOUT, Listed, Manager, Options,
     PARKED_API_SERVER_MANIFEST, Request, Roster, Server, State, Trace,
 };
-use kelson_commands::common::output::say;
-use kelson_member::base::key_text::printable;
-use kelson_member::config::urls::Url;
 
 /// How long a cluster may go without progress, besides three election timeouts.
 const PATIENCE: Duration = Duration::from_secs(15);

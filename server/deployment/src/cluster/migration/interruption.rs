@@ -4,9 +4,9 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, Once};
 
 use kelson_commands::common::output::say;
-use kelson_member::base::key_text::printable;
-use kelson_member::base::runtime::Runtime;
-use kelson_member::server::signals::{Signals, end_by_received_signal};
+use kelson_shared::base::key_text::printable;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::base::signals::{Signals, end_by_received_signal};
 
 /// The lines to print. Signal handlers belong to the process, so this does too.
 static ADVICE: Mutex<Vec<String>> = Mutex::new(Vec::new());

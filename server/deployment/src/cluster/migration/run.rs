@@ -8,6 +8,9 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use kelson_commands::common::progress::{self, Counted};
+use kelson_commands::migration::check_adoption::Hash;
+use kelson_shared::data::snapshot_file::SnapshotFile;
 use tokio::time::Instant;
 
 use super::decide::{Memory, Next, Outcome, Step, World, decide};
@@ -22,9 +25,6 @@ use crate::cluster::run::tell;
 use crate::host_migration::protocol::{Log, Manager, Preparation, Request, Server, State};
 use crate::setup::directory::Directory;
 use crate::setup::env_file::Variables;
-use kelson_commands::common::progress::{self, Counted};
-use kelson_commands::migration::check_adoption::Hash;
-use kelson_member::backup::file::SnapshotFile;
 
 /// How often a run says that it still works or waits.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);

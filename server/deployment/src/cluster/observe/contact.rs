@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kelson_shared::config::urls::Url;
 
 use super::differences::BinaryState;
 use super::health::{self, Health};
@@ -16,7 +17,6 @@ use crate::cluster::remote::facts::{Facts, own_boot_id};
 use crate::cluster::remote::machine::Remote;
 use crate::cluster::world::Condition;
 use crate::setup::environment;
-use kelson_member::config::urls::Url;
 
 /// What all sites of a run share.
 pub(crate) struct Context<'a> {

@@ -5,6 +5,8 @@
 //! restart. For example, if a run is interrupted after it installed a new `kelson.env`, the next run finds
 //! the files up to date. It still restarts the member, because the process's environment has the old values.
 
+use kelson_shared::config::flags;
+
 use super::health::RunningKey;
 use super::ownership::has_own_settings;
 use super::target::FORCE;
@@ -22,7 +24,6 @@ use crate::setup::rotation::Stage;
 use crate::setup::settings::CONFIG_DIRECTORY;
 use crate::setup::trust_log::{self, Change, Log};
 use crate::setup::{data_keys, peer_list, static_pod};
-use kelson_member::config::flags;
 
 /// The variables that matter only for a member's first start on its data, so that changing them needs no
 /// restart.

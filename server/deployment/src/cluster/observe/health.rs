@@ -3,13 +3,15 @@
 //! The difference between the last two matters for safety. A member that reports that it does not serve can
 //! be restarted without harm. A member without a usable response may still be part of the quorum.
 
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report;
+use kelson_shared::status::report::Report;
+use kelson_shared::status::wait::Reason;
+
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::remote::api::Answer;
 use crate::cluster::world::{Condition, Entry, Identity, Suffrage, View};
 use crate::setup::data_keys;
-use kelson_member::base::problem_kind::ProblemKind;
-use kelson_member::frontend::http::wait::Reason;
-use kelson_member::frontend::status_page::report::{self, Report};
 
 /// The state of one member.
 #[derive(Default)]

@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
+use kelson_shared::status::report::Report;
+
 use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::world::Backups;
-use kelson_member::frontend::status_page::report::Report;
 
 /// How long a new archive must go without an error. Its first base can take much longer.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -91,8 +92,9 @@ impl Probation {
 
 #[cfg(test)]
 mod tests {
+    use kelson_shared::status::report::Archive;
+
     use super::*;
-    use kelson_member::frontend::status_page::report::Archive;
 
     fn destinations(key: &str) -> Destinations {
         let settings = [("ETCD_ARCHIVE_URL", "s3://bucket/a"), ("AWS_ACCESS_KEY_ID", key)];

@@ -13,6 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kelson_shared::status::report::Report;
+
 use super::differences::{BinaryState, Differences};
 use super::health::Health;
 use super::probation::Probation;
@@ -30,7 +32,6 @@ use crate::setup::certificate::Certificate;
 use crate::setup::contradictions::Repair;
 use crate::setup::environment::{self, PEER_URLS};
 use crate::setup::peer_list;
-use kelson_member::frontend::status_page::report::Report;
 
 /// A machine, or a model of one.
 pub(crate) trait ReadsFacts {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
+use kelson_shared::base::key_text::bounded;
 
 use crate::cluster::desired::{DesiredMember, Scope};
 use crate::cluster::remote::facts::Facts;
@@ -20,7 +21,6 @@ use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::settings::{Files, delivered_path};
 use crate::setup::trust_log::{self, Change};
 use crate::setup::{peer_list, revocation};
-use kelson_member::base::key_text::bounded;
 
 /// The variable with which `recover` starts its survivor once.
 pub(crate) const FORCE: &str = "ETCD_FORCE_NEW_CLUSTER";

@@ -5,6 +5,8 @@
 //! have a line that the colleague's copy does not. The colleague's `apply` would restore the old revocation
 //! list, so it is refused. The colleague's `restart` keeps the machines' list, so it may run.
 
+use kelson_shared::base::escape::shell_word;
+
 use super::differences::may_show;
 use super::target::incompletely_revoked_client;
 use crate::cluster::desired::{DesiredMember, Scope};
@@ -14,7 +16,6 @@ use crate::setup::certificate::Certificate;
 use crate::setup::digest::sha256_hex;
 use crate::setup::trust_log::Change;
 use crate::setup::{data_keys, revocation};
-use kelson_member::base::escape::shell_word;
 
 /// One machine with the settings of its member, and the cluster directory's side of the comparison.
 pub(super) struct Comparison<'a> {

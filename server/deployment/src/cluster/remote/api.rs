@@ -5,16 +5,16 @@ use std::time::Duration;
 use anyhow::anyhow;
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::Request;
+use kelson_commands::diagnosis::status::client::{NoReport, Reports, TooOld, exchange, parse};
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, Client, Dialer, ServerHosts, cause};
+use kelson_shared::status::report::Report;
+use kelson_shared::status::wait::Wait;
 use tonic::{Response, Status};
 
 use crate::cluster::desired::Credentials;
-use kelson_commands::diagnosis::status::client::{NoReport, Reports, TooOld, exchange, parse};
-use kelson_member::api::client::{Access, Client, Dialer, ServerHosts, cause};
-use kelson_member::base::runtime::Runtime;
-use kelson_member::config::urls::Url;
-use kelson_member::frontend::http::wait::Wait;
-use kelson_member::frontend::status_page::report::Report;
 
 /// Time limit of a report or a probe. Each observation of a frozen member takes this long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);

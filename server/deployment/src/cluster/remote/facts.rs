@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kelson_shared::config::flags::go_value;
 use time::OffsetDateTime;
 
 use crate::cluster::world::{Data, Identity};
@@ -13,7 +14,6 @@ use crate::setup::env_file::{self, Variables};
 use crate::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
 use crate::setup::trust_log::Log;
 use crate::setup::{certificate, revocation, static_pod};
-use kelson_member::config::flags::go_value;
 
 /// The length at which `print_needed_file` cuts off the certificates of one file.
 pub(crate) const CERTIFICATE_BYTES_MAX: usize = 16384;

@@ -11,6 +11,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kelson_commands::backup::snapshot::users::PresentUsers;
+use kelson_commands::common::progress;
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::config::archive::Location;
+use kelson_shared::config::urls::Url;
 
 use super::facts::Facts;
 use super::session::Session;
@@ -22,15 +27,9 @@ use crate::cluster::world::{Data, LogPosition};
 use crate::drop_ins;
 use crate::host_migration::protocol::Login;
 use crate::setup::digest::sha256_hex;
-use crate::setup::revocation;
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE, Files};
-use crate::setup::{clients, data_keys, env_file, trust_log};
-use kelson_commands::backup::snapshot::users::PresentUsers;
-use kelson_commands::common::progress;
-use kelson_member::base::escape::shell_word;
-use kelson_member::config::archive::Location;
-use kelson_member::config::urls::Url;
+use crate::setup::{clients, data_keys, env_file, revocation, trust_log};
 
 const LIBRARY: &str = include_str!("machine.sh");
 const SYSTEMD: &str = include_str!("systemd.sh");

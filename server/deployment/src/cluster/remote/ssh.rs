@@ -12,12 +12,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kelson_shared::config::urls::Url;
 use tempfile::TempDir;
 
 use super::session::{Session, remote_command};
 use crate::cluster::desired::ClientUrls;
 use crate::setup::names::check_login;
-use kelson_member::config::urls::Url;
 
 /// A machine that does not respond counts as gone after 10 s, or after 20 s once it is connected.
 const TIMEOUTS: [&str; 3] = ["ConnectTimeout=10", "ServerAliveInterval=5", "ServerAliveCountMax=4"];

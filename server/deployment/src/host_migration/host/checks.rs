@@ -1,6 +1,9 @@
 //! The checks of both directions, for either manager.
 
 use anyhow::Context;
+use kelson_migration::leave::QUOTA_BYTES_DEFAULT;
+use kelson_shared::config::flags::quantity;
+use kelson_shared::status::units;
 
 use super::{Host, Runner};
 use crate::host_migration::account::Account;
@@ -9,9 +12,6 @@ use crate::host_migration::invocation::ServerInvocation;
 use crate::host_migration::paths::{self, is_same};
 use crate::host_migration::protocol::{Findings, Server, Survey};
 use crate::host_migration::service::{self, Form, Service};
-use kelson_member::config::flags::quantity;
-use kelson_member::frontend::status_page::units;
-use kelson_member::import::leave::QUOTA_BYTES_DEFAULT;
 
 /// Free space that a conversion for etcd needs besides the copies of the data: etcd's two WAL segments.
 const SPARE_BYTES: u64 = 128 << 20;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
+use kelson_migration::leave;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 use kelson_storage::etcd::Database;
 use kelson_storage::etcd::wal::Follower;
@@ -18,7 +19,6 @@ use crate::host_migration::system;
 use crate::host_migration::unit::{KELSON, Unit, is_name_for_etcd};
 use crate::host_migration::unit_settings::UnitSettings;
 use crate::setup::settings::DEFAULT_DATA_DIR;
-use kelson_member::import::leave;
 
 /// Returns etcd's unit: the one that the operator or an earlier migration has named, or else that of the only
 /// etcd that runs.

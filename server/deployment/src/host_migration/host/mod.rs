@@ -6,6 +6,12 @@ mod find;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use kelson_migration::adoption::Source;
+use kelson_migration::leave;
+use kelson_migration::leave::Leave;
+use kelson_migration::shadow_dir::BESIDE_MEMBER;
+use kelson_shared::config::urls::Url;
+use kelson_shared::data::data_dir;
 use kelson_storage::etcd::wal::Follower;
 
 use super::account::Account;
@@ -24,11 +30,6 @@ use super::unit_settings::UnitSettings;
 use super::{paths, system};
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::settings::CONFIG_DIRECTORY;
-use kelson_member::config::urls::Url;
-use kelson_member::data::data_dir;
-use kelson_member::import::adoption::Source;
-use kelson_member::import::leave::{self, Leave};
-use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 /// What runs the member.
 enum Runner {

@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use anyhow::bail;
+use kelson_shared::config::flags::releases::Release;
 
 use super::component::{API_SERVER, Component};
 use super::manifest::{self, Manifest};
+use super::runtime::{self, Sandboxes};
 use super::{ETCD_IMAGE_FILE, MANIFEST, ORIGINAL_MANIFEST, Pod, kubelet};
 use crate::host_migration::paths::{self, is_same};
 use crate::host_migration::protocol::Findings;
@@ -13,9 +15,6 @@ use crate::host_migration::runnable::{check_settings, check_writable};
 use crate::host_migration::system;
 use crate::pod_launch::Start;
 use crate::setup::settings::CONFIG_DIRECTORY;
-use kelson_member::config::flags::releases::Release;
-
-use super::runtime::{self, Sandboxes};
 
 impl Pod {
     /// Fails unless the host has the pod's directories at the same paths. All other code relies on that.

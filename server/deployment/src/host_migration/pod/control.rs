@@ -8,6 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use http::Request;
+use kelson_commands::diagnosis::status::client::{NoReport, exchange};
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::{Access, Dialer};
 use rustix::process::Signal;
 use time::OffsetDateTime;
 
@@ -21,10 +25,6 @@ use crate::host_migration::system;
 use crate::pod_launch::{RESTART_REQUEST, Start};
 use crate::setup::settings::CONFIG_DIRECTORY;
 use crate::setup::static_pod;
-use kelson_commands::diagnosis::status::client::{NoReport, exchange};
-use kelson_member::api::client::{Access, Dialer};
-use kelson_member::base::runtime::Runtime;
-use kelson_member::config::urls::Url;
 
 /// How long a new process may take to read its settings.
 const LAUNCH_TIME: Duration = Duration::from_secs(3);

@@ -6,11 +6,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kelson_shared::config::flags;
+use kelson_shared::config::flags::yaml;
 use serde_json::Value;
 
 use crate::host_migration::invocation::ServerInvocation;
 use crate::host_migration::paths;
-use kelson_member::config::flags::{self, yaml};
 
 /// The directory in which the kubelet looks for static pods.
 pub(super) const DIRECTORY: &str = "/etc/kubernetes/manifests";

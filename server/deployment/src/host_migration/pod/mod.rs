@@ -31,6 +31,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use kelson_migration::shadow_dir::BESIDE_MEMBER;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
@@ -47,7 +48,6 @@ use super::system::{self, run};
 use crate::setup::directory::MEMBER_SETTINGS;
 use crate::setup::settings::Unit;
 use crate::setup::{env_file, static_pod};
-use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// The manifest of a halted member.

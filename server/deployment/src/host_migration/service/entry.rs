@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use kelson_shared::base::clock::wall_time;
+
 use super::files::{UsedFiles, is_named};
 use super::setup::{COPIES, Form, Setup};
 use super::{Service, inheritance};
@@ -17,7 +19,6 @@ use crate::host_migration::protocol::Findings;
 use crate::host_migration::unit::KELSON;
 use crate::host_migration::unit_text;
 use crate::setup::settings::DEFAULT_DATA_DIR;
-use kelson_member::base::clock::wall_time;
 
 /// A purge of Debian's package deletes this directory, and etcd's user.
 const DEBIAN_DATA: &str = "/var/lib/etcd";

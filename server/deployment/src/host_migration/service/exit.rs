@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use kelson_shared::config::urls::Url;
+
 use super::files::UsedFiles;
 use super::setup::COPIES;
 use super::{FILES_FILE, ORIGIN_FILE, Service};
@@ -16,7 +18,6 @@ use crate::host_migration::runnable::{check_settings, check_writable};
 use crate::host_migration::system;
 use crate::host_migration::unit_settings::{UnitSettings, release_of};
 use crate::setup::env_file;
-use kelson_member::config::urls::Url;
 
 /// The variables that matter only to a member's first start, or that name its directories.
 const UNCOMPARED: [&str; 4] = ["ETCD_INITIAL_CLUSTER", "ETCD_DATA_DIR", "ETCD_WAL_DIR", "ETCD_SHADOW_DIR"];

@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use kelson_shared::config::flags;
+use kelson_shared::config::flags::{Flag, usage};
 
 use super::files::UsedFiles;
 use super::{DROP_IN, FILES_FILE, ORIGIN_FILE, Service, UNIT_FILE, inheritance};
@@ -19,7 +21,6 @@ use crate::host_migration::unit::{self, KELSON};
 use crate::host_migration::unit_text;
 use crate::setup::env_file::quote;
 use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE};
-use kelson_member::config::flags::{self, Flag, usage};
 
 /// A link to `deploy/systemd/kelson.service`, so that the crate's package has the file.
 pub(super) const UNIT: &str = include_str!("kelson.service");

@@ -20,6 +20,7 @@ mod workstation;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
+use kelson_shared::config::urls::Url;
 
 pub(crate) use self::roster::Listing;
 pub(crate) use self::source::Installation;
@@ -30,7 +31,6 @@ use super::environment::{self, PEER_URLS};
 use super::names::MemberAddress;
 use super::trust_log::{self, Change};
 use super::{env_file, members, settings};
-use kelson_member::config::urls::Url;
 
 /// What [`plan`] has planned.
 pub(crate) struct Update {

@@ -1,13 +1,14 @@
 //! [`Source`]: one copy of a member's files, on its machine or in the directory; and which copy has the
 //! newest change to a subject.
 
+use kelson_shared::config::urls::Url;
+
 use crate::setup::directory::Directory;
 use crate::setup::env_file::Variables;
 use crate::setup::environment::{self, CLUSTER_TOKEN, PEER_URLS};
 use crate::setup::secrets::{CLUSTER_ID_FILE, is_random_token};
 use crate::setup::settings::{self, Files, Sources, Unit};
 use crate::setup::trust_log::{self, Change, Log};
-use kelson_member::config::urls::Url;
 
 /// The peer URL of a member that sets none.
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kelson_shared::base::key_text::bounded;
+
 use super::member::{ANY_ROTATION, BUNDLES};
 use super::source::{Installation, Source};
 use crate::setup::authority::{Authority, CLIENT_CA, PEER_CA};
@@ -13,7 +15,6 @@ use crate::setup::revocation::{self, Revoked};
 use crate::setup::rotation::Rotation;
 use crate::setup::trust_log::{Change, Log};
 use crate::setup::{data_keys, environment, renewal, server_names, settings};
-use kelson_member::base::key_text::bounded;
 
 /// Plans the bundles and the data keys at the top of the directory, from the members' planned files. The key
 /// of a CA that was replaced moves to `backup`.

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::config::urls::Url;
+
 use crate::setup::archive::Archive;
 use crate::setup::authority::{Authority, CLIENT_CA, PEER_CA};
 use crate::setup::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
@@ -15,8 +18,6 @@ use crate::setup::environment::{self, CLUSTER_DIR_LINE, CLUSTER_ENV_TITLE};
 use crate::setup::revocation::Revoked;
 use crate::setup::settings::{self, delivered_path};
 use crate::setup::{members, renewal, scripts};
-use kelson_member::base::escape::shell_word;
-use kelson_member::config::urls::Url;
 
 const CLIENT_BUNDLE: &str = "client-ca.crt";
 

@@ -17,6 +17,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use kelson_shared::base::escape::hex;
+use kelson_shared::base::key_text::bounded;
 
 use super::authority::{Authority, BACKDATING, CLIENT_CA, PEER_CA, Pair, random};
 use super::certificate::{Certificate, now};
@@ -25,8 +27,6 @@ use super::directory::Directory;
 use super::revocation::Revoked;
 use super::trust_log::{self, Change, Log};
 use super::{names, renewal};
-use kelson_member::base::escape::hex;
-use kelson_member::base::key_text::bounded;
 
 /// How far the directory is. The members may still lack the files of that stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,11 +2,9 @@
 //! which is a value, a password or a token.
 
 use bytes::Bytes;
-use kelson_proto::etcdserverpb as pb;
-use kelson_proto::{v3electionpb as election, v3lockpb as lock};
+use kelson_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use kelson_shared::base::key_text::range;
 use prost::Message;
-
-use crate::base::key_text::range;
 
 /// Most comparisons or operations that are shown of each list of a transaction.
 const LISTED_MAX: usize = 2;

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kelson_shared::base::clock::wall_time;
 use parking_lot::Mutex;
 
 pub(crate) use self::latencies::Distribution;
@@ -22,7 +23,6 @@ use self::latencies::Latencies;
 use self::reads::Reads;
 pub(crate) use self::reads::{KEY_BYTES_MAX, KeySample};
 pub(crate) use self::timer::CallTimer;
-use crate::base::clock::wall_time;
 
 /// Number of slow requests that are kept.
 const SLOW_REQUESTS_MAX: usize = 20;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use super::{Activity, SlowRequest, content};
-use crate::base::clock::wall_time;
-use crate::base::key_text::bounded;
-use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::is_endless;
 use crate::security::auth::Peer;
 

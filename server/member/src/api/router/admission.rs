@@ -8,6 +8,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use http::HeaderMap;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::Auth;
 use tokio::time::Instant;
 
@@ -15,7 +16,6 @@ use super::failover::Treatment;
 use crate::api::services::ServiceContext;
 use crate::api::services::access::Caller;
 use crate::api::traces::Span;
-use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::{Account, Connection, UNCOUNTED_BYTES_MAX};
 use crate::rpc::grpc::encode::ReplyBody;
 use crate::security::auth::audit::Entry;

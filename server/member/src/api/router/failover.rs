@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::stream::BoxStream;
 use http::HeaderMap;
 use kelson_raft::node::{Inability, InabilityCause, Node};
+use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use crate::api::services::ServiceContext;
@@ -19,7 +20,6 @@ use crate::api::services::failover::{
     REPORT_INTERVAL, brief_wait, leaderless_limit, read_wait, unable_until,
 };
 use crate::api::services::other_members::{others_lack_quorum, reaches_quorum_until};
-use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::{end_with, timeout};
 use crate::security::auth::Peer;
 use crate::watch::Library;

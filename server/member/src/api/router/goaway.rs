@@ -19,8 +19,8 @@ use super::Router;
 use super::failover::applies_to;
 use crate::api::services::failover::{brief_wait, unable_until};
 use crate::api::services::other_members::{ELECTION_TIMEOUTS, may_serve_instead, reaches_quorum_until};
-use crate::base::woken::when_woken;
 use crate::rpc::returns::Returns;
+use crate::rpc::woken::when_woken;
 use crate::security::auth::Peer;
 use crate::watch::Library;
 

@@ -31,6 +31,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Body;
 use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use kelson_proto::v3electionpb::{LeaderRequest, LeaderResponse};
+use kelson_shared::rpc::errors::ClientError;
 use prost::Message;
 use tower::Service;
 
@@ -44,7 +45,6 @@ use crate::api::services::watch_move::Moves;
 use crate::api::services::{
     ServiceContext, auth, cluster, health, kv, lease, maintenance, reflection, snapshot, superseded, watch,
 };
-use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::{CALL_COST_BYTES, Source};
 use crate::rpc::grpc::decode::{Messages, check_encoding, decode_request};
 use crate::rpc::grpc::encode::{ReplyBody, chunked_stream_reply, encode, failure, reply, stream_reply};
@@ -350,8 +350,10 @@ async fn dispatch_rarer(path: &str, mut call: Call<'_>) -> Answer {
         "/etcdserverpb.Maintenance/Snapshot" => {
             call.admit(Learner::Serves).await?;
             let request = call.request().await?;
-            let allows_stale =
-                call.headers.get(crate::api::client::ALLOW_STALE).is_some_and(|value| value == "true");
+            let allows_stale = call
+                .headers
+                .get(kelson_shared::rpc::client::ALLOW_STALE)
+                .is_some_and(|value| value == "true");
             let (blobs, reservation) =
                 snapshot::snapshot(call.context.clone(), request, allows_stale).await?;
             let blobs = precheck::guard_stream(&call.context, &call.headers, Needs::Log, blobs);
@@ -474,7 +476,7 @@ fn unknown_path(path: &str) -> ClientError {
     let mut parts = path.trim_start_matches('/').rsplitn(2, '/');
     let (method, service) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
     let text = format!("unknown method {method} for service {service}");
-    ClientError::other(crate::rpc::errors::Code::Unimplemented, text)
+    ClientError::other(kelson_shared::rpc::errors::Code::Unimplemented, text)
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

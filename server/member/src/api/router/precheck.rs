@@ -6,10 +6,10 @@ use futures::FutureExt;
 use futures::stream::BoxStream;
 use http::{HeaderMap, HeaderName};
 use kelson_raft::node::{InabilityCause, Node};
+use kelson_shared::rpc::errors::ClientError;
 
 use crate::api::services::ServiceContext;
 use crate::api::services::failover::{leaderless_limit, unable_until};
-use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::{CLIENT_API_VERSION, end_with};
 
 /// The metadata with which a call requires a leader. Source: etcd's `MetadataRequireLeaderKey`.

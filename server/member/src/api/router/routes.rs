@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use kelson_proto::etcdserverpb::AuthenticateRequest;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::Actor;
 use tokio::time::Instant;
 
@@ -12,7 +13,6 @@ use super::admission::Admission;
 use super::failover::Treatment;
 use super::{Router, unknown_path};
 use crate::api::services::{ServiceContext, auth};
-use crate::rpc::errors::ClientError;
 
 impl Router {
     /// The state of the member, with an anonymous caller.

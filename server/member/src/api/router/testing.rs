@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, OptionFuture};
 use kelson_raft::node::Node;
+use kelson_shared::config::auth::AuthSettings;
 use kelson_storage::error::Fault;
 use tokio::sync::mpsc;
 
 use crate::api::services::{Limits, ServiceContext, near_quota, quota};
-use crate::config::auth::AuthSettings;
 use crate::lease::LeaseKeeper;
 use crate::security::auth::{Authenticator, Peer};
 use crate::watch::WatchHub;

@@ -8,13 +8,13 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::command::{Command, Operation};
 use tokio::time::Instant;
 
 use super::ServiceContext;
 use crate::api::traces::Span;
-use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::{Flow, Waiter};
 use crate::security::auth::{Credentials, Identity};
 

@@ -2,11 +2,11 @@
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::membership::MemberChange;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 
 use super::ServiceContext;
-use crate::config::urls::Url;
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 
 /// Maximum size of one member's peer URLs together, in bytes. The membership is part of every peer handshake.
 const PEER_URLS_BYTES_MAX: usize = 4096;

@@ -6,13 +6,13 @@
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use kelson_shared::base::version::STORAGE_VERSION;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::command::Command;
 use kelson_storage::feature_level::{CLUSTER_VERSION, DOWNGRADE_MARKER};
 use kelson_storage::store::StoreReader;
 
 use super::ServiceContext;
-use crate::base::version::STORAGE_VERSION;
-use crate::rpc::errors::{ClientError, Code};
 
 /// The one target that etcd's rule allows for API version 3.7.
 const TARGET_VERSION: &str = "3.6.0";

@@ -14,11 +14,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use kelson_raft::node::{Inability, Node};
+use kelson_shared::rpc::errors::{ClientError, Code, NO_CONNECTION};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ServiceContext;
-use crate::rpc::errors::{ClientError, Code, NO_CONNECTION};
 
 /// The request timeout divided by this is the shortest wait before a call is turned away. The Go client makes
 /// 100 attempts, so a client with one endpoint outlasts a longer outage than it would by waiting for the

@@ -13,9 +13,9 @@ use futures::stream::{self, BoxStream};
 use kelson_proto::health::health_check_response::ServingStatus;
 use kelson_proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse};
 use kelson_raft::node::Node;
+use kelson_shared::rpc::errors::ClientError;
 
 use super::ServiceContext;
-use crate::rpc::errors::ClientError;
 
 /// Time between two checks for a Watch stream. A stall takes longer than this to be detected.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);

@@ -7,6 +7,9 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::config::limits::minimum_ttl;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::command::Command;
 use kelson_storage::error::Rejected;
@@ -15,10 +18,7 @@ use kelson_storage::store::outcome::Applied;
 use tokio::sync::oneshot;
 
 use super::{ServiceContext, quota};
-use crate::config::limits::minimum_ttl;
 use crate::lease::BATCH_LEASES_MAX;
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 use crate::security::auth::Identity;
 
 /// Maximum number of keepalives in flight on one stream. After a change of the leader, each may wait for the

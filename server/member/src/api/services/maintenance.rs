@@ -3,15 +3,15 @@
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::node::NodeStatus;
+use kelson_shared::base::version::SERVER_VERSION;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
 use kelson_storage::store::outcome::Applied;
 use tokio::time::Instant;
 
 use super::ServiceContext;
 pub use super::downgrade::downgrade;
-use crate::base::version::SERVER_VERSION;
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 
 /// What this member knows about itself and the cluster. Answered by learners and without a leader, too.
 pub async fn status(

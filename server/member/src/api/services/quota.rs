@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::space::QUOTA_ROOM_PERCENT;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
 use kelson_storage::feature_level::FeatureLevel;
 
 use super::{ServiceContext, volumes};
-use crate::rpc::errors::ClientError;
 
 /// What a put costs besides key and value, in bytes. Source: etcd `kvOverhead`.
 const PUT_OVERHEAD_BYTES: u64 = 256;

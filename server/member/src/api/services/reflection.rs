@@ -8,10 +8,9 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use kelson_proto::reflection as pb;
 use kelson_proto::reflection::server_reflection_request::MessageRequest;
 use kelson_proto::reflection::server_reflection_response::MessageResponse;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
-
-use crate::rpc::errors::{ClientError, Code};
 
 static INDEX: LazyLock<Index> = LazyLock::new(Index::new);
 

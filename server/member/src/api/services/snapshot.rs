@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::etcd::{DIGEST_BYTES, STORAGE_VERSION};
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
@@ -15,7 +16,6 @@ use super::ServiceContext;
 use crate::api::activity::Activity;
 use crate::backup::freshness::Freshness;
 use crate::backup::stream::{BLOCK_BYTES, BLOCKS_QUEUED_MAX, SnapshotError, SnapshotStream};
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::response_budget::Reservation;
 
 /// Most snapshots that are sent concurrently. Each has a thread and pins a checkpoint.

@@ -5,8 +5,8 @@
 use futures::FutureExt;
 use futures::stream::BoxStream;
 use kelson_raft::node::Node;
+use kelson_shared::rpc::errors::{ClientError, Code};
 
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::end_with;
 
 const TEXT: &str =

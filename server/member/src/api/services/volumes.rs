@@ -1,11 +1,11 @@
 //! Warnings about the member's volumes, for the log, the status page and the doctor, and the refusal of
 //! writes after its files have vanished.
 
+use kelson_shared::rpc::errors::{ClientError, Code};
+use kelson_shared::status::problem_kind::ProblemKind;
 use kelson_storage::disk::DiskSpace;
 
 use super::ServiceContext;
-use crate::base::problem_kind::ProblemKind;
-use crate::rpc::errors::{ClientError, Code};
 
 const MIB: u64 = 1 << 20;
 

@@ -12,14 +12,14 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::auth::Auth;
 
 use super::ServiceContext;
 use super::access::Verdict;
 use super::watch_move::{Moves, moved_starts, time_to_move};
-use crate::base::woken::when_woken;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::repeated::RepeatedField;
+use crate::rpc::woken::when_woken;
 use crate::security::auth::Identity;
 use crate::watch::{Client, Library, REASON_NEW_PASSWORD, WatchRequests, WatchResponses, is_denial};
 

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_raft::node::{Inability, InabilityCause, Node, PeerStatus};
+use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use super::ServiceContext;
 use super::failover::{REPORT_INTERVAL, leaderless_limit, unable_until};
 use super::other_members::{ELECTION_TIMEOUTS, may_serve_instead};
-use crate::rpc::errors::ClientError;
 use crate::watch::WatchRequests;
 
 /// Time within which the other members learn that a member is unable to serve, from its report or from the

@@ -12,13 +12,13 @@
 use std::time::Duration;
 
 use kelson_raft::node::Node;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{Command, Txn, TxnOp, codec};
 use kelson_storage::store::ReadView;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::ServiceContext;
-use crate::rpc::errors::ClientError;
 
 /// The time's worth of writes that pass without a wait.
 const BURST: Duration = Duration::from_millis(500);

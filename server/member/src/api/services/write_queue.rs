@@ -15,12 +15,12 @@
 
 use bytes::Bytes;
 use kelson_raft::node::Node;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{Command, CompareOperand, Range, Txn, TxnOp};
 use kelson_storage::store::{ReadView, StoreReader};
 use tokio::time::Instant;
 
 use super::ServiceContext;
-use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::{CALL_COST_BYTES, Patience, Permit, Window};
 
 /// The cost of an operation, and of each key that apply visits for it, in bytes.

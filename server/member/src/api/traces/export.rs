@@ -5,14 +5,13 @@ use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kelson_shared::base::runtime::Runtime;
+use kelson_shared::config::urls::Url;
 use opentelemetry_otlp::WithTonicConfig;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use tonic::transport::Endpoint;
-
-use crate::base::runtime::Runtime;
-use crate::config::urls::Url;
 
 /// Time after which a batch is dropped.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);

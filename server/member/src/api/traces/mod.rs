@@ -12,6 +12,9 @@ mod span;
 use std::time::Duration;
 
 use http::HeaderMap;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::base::version::KELSON_VERSION;
+use kelson_shared::config::traces::{RATE_MAX, TraceSettings};
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{SpanBuilder, SpanKind, TracerProvider};
 use opentelemetry::{Context, KeyValue};
@@ -23,9 +26,6 @@ use opentelemetry_sdk::trace::{
 
 use self::export::Exporter;
 pub(crate) use self::span::Span;
-use crate::base::blocking::spawn_blocking;
-use crate::base::version::KELSON_VERSION;
-use crate::config::traces::{RATE_MAX, TraceSettings};
 
 /// Most spans that wait to be sent. Further ones are dropped.
 const QUEUE_SPANS_MAX: usize = 8192;

@@ -7,10 +7,10 @@ use std::any::Any;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::request_op::Request;
+use kelson_shared::base::key_text::bounded;
 use opentelemetry::KeyValue;
 
 use super::Span;
-use crate::base::key_text::bounded;
 
 impl Span {
     /// Starts etcd's span for `request`, a message of the gRPC path `rpc`. Returns this span if etcd has none

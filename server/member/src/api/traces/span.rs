@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::rpc::errors::ClientError;
 use opentelemetry::trace::{Span as _, SpanBuilder, SpanContext, Status, TraceContextExt, Tracer as _};
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::trace::SdkTracer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::base::clock::wall_time;
-use crate::rpc::errors::ClientError;
 
 /// A span that ends when its last clone and its last child are dropped. The default records nothing, and
 /// neither do its children.

@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kelson_raft::offline::is_restored_between;
+use kelson_shared::data::data_dir::{BACKUP_CATALOG, replace_file};
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::directory::{Backup, Directory};
-use crate::data::data_dir::{BACKUP_CATALOG, replace_file};
 
 /// Version of the file's layout. A file of another one counts as empty.
 const FORMAT: u64 = 1;

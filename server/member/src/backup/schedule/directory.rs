@@ -14,15 +14,14 @@ use std::{fs, io};
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use kelson_shared::base::calendar::timestamp;
+use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::data::backup_space::check_reserve;
+use kelson_shared::data::snapshot_file::PART_SUFFIX;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, owner};
 use kelson_storage::error::Fault;
 use serde::{Deserialize, Serialize};
-
-use crate::backup::file::PART_SUFFIX;
-use crate::backup::space::check_reserve;
-use crate::base::calendar::timestamp;
-use crate::config::bootstrap::Bootstrap;
 
 /// The time in the name of a backup.
 const TIME_LAYOUT: &str = "%Y%m%dT%H%M%SZ";

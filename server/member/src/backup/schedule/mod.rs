@@ -15,6 +15,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kelson_raft::node::Node;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::envelope::{Packer, Recipients};
+use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::config::{AutoBackup, Config};
+use kelson_shared::data::backup_space::own_directories;
+use kelson_shared::data::snapshot_file::SnapshotFile;
 use kelson_storage::error::Fault;
 use kelson_storage::revision::LogPosition;
 use parking_lot::Mutex;
@@ -25,15 +32,8 @@ use tracing::{info, warn};
 use self::catalog::{Catalog, Entry};
 use self::directory::{Backup, Directory};
 pub(crate) use self::directory::{find_backup, has_plaintext_backup};
-use super::file::SnapshotFile;
 use super::freshness::Freshness;
-use super::space::own_directories;
 use super::stream::{SnapshotError, SnapshotStream};
-use crate::base::blocking::spawn_blocking;
-use crate::base::clock::wall_time;
-use crate::base::envelope::{Packer, Recipients};
-use crate::config::bootstrap::Bootstrap;
-use crate::config::{AutoBackup, Config};
 
 /// Longest pause after a failed backup. Each attempt reads the whole database.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);

@@ -4,6 +4,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Method, Request, Uri};
 use http_body_util::BodyExt;
+use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use super::failure::Failure;
@@ -11,7 +12,6 @@ use super::json::schema::Rpc;
 use super::requests::{Input, Requests};
 use super::responses::{Piece, Responses};
 use super::{Gateway, metadata};
-use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::Source;
 use crate::rpc::grpc::{is_endless, timeout};
 

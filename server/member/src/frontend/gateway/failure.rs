@@ -1,9 +1,9 @@
 //! [`Failure`]: a gRPC status other than OK, and its forms in JSON and HTTP.
 
 use http::{HeaderMap, StatusCode};
+use kelson_shared::base::escape::percent_decoded_lossy;
+use kelson_shared::rpc::errors::{ClientError, Code};
 
-use crate::base::escape::percent_decoded_lossy;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::encode::{GRPC_MESSAGE, GRPC_STATUS};
 
 /// The HTTP status for each gRPC code, by its number. Source: grpc-gateway's `HTTPStatusFromCode`.

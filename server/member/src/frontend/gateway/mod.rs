@@ -35,13 +35,13 @@ use http::{Method, Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use tokio_util::sync::CancellationToken;
 
 use self::failure::Failure;
 pub(crate) use self::routes::owns;
 use crate::api::router::Router;
 use crate::api::services::GRPC_OVERHEAD_BYTES;
-use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::Peer;
 
 /// How many times longer than gRPC's receive limit a request's JSON may be. Base64 adds 33%, and the rest is

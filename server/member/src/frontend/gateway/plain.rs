@@ -7,13 +7,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Body, Frame};
+use kelson_shared::rpc::errors::ClientError;
 
 use super::call::Call;
 use super::failure::Failure;
 use super::json::schema::Rpc;
 use super::responses::Piece;
 use super::{Gateway, GatewayBody, boxed};
-use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::decode::too_large;
 
 /// Calls `rpc` with the body of `request`.

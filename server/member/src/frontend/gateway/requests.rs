@@ -6,12 +6,12 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use http_body_util::StreamBody;
 use hyper::body::{Body, Frame};
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::rpc::errors::{ClientError, Code};
 
 use super::json::scan::Scanner;
 use super::json::schema::{MessageType, Rpc};
 use super::json::to_wire;
-use crate::base::blocking::spawn_blocking;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::fairness::Source;
 use crate::rpc::grpc::PREFIX_BYTES;
 use crate::rpc::grpc::decode::too_large;

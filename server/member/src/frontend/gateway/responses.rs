@@ -5,11 +5,11 @@
 use bytes::{Buf, Bytes, BytesMut};
 use http::Response;
 use http_body_util::BodyExt;
+use kelson_shared::rpc::errors::{ClientError, Code};
 
 use super::failure::Failure;
 use super::json::schema::Rpc;
 use super::json::to_json::Printer;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::PREFIX_BYTES;
 use crate::rpc::grpc::encode::ReplyBody;
 

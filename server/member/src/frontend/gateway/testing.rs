@@ -3,6 +3,7 @@
 
 use bytes::BytesMut;
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::errors::ClientError;
 use prost::Message;
 
 use super::json::scan::Scanner;
@@ -10,7 +11,6 @@ use super::json::schema::{MessageType, schema};
 use super::json::to_json::Printer;
 use super::json::to_wire;
 use super::routes::ROUTES;
-use crate::rpc::errors::ClientError;
 
 /// Checks any bytes as the body of a request to every route.
 ///

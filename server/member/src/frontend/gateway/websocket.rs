@@ -21,6 +21,7 @@ use futures::{FutureExt, SinkExt, StreamExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use kelson_shared::base::reply::plain_text;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
@@ -34,7 +35,6 @@ use super::outbox::{Connection, LARGE_FRAME_BYTES, Outbox};
 use super::requests::Input;
 use super::responses::Piece;
 use super::{Gateway, GatewayBody, Session, boxed};
-use crate::base::reply::plain_text;
 use crate::rpc::fairness::Flow;
 use crate::rpc::response_budget::Reservation;
 

@@ -9,11 +9,11 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Version, header};
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::base::reply::{Reply, plain_text};
+use kelson_shared::config::http::{AllowList, HttpSettings};
 
 use super::is_health_path;
-use crate::base::key_text::bounded;
-use crate::base::reply::{Reply, plain_text};
-use crate::config::http::{AllowList, HttpSettings};
 
 /// How a browser rates the relation between a page and the URL that it requests. A page cannot set it.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");

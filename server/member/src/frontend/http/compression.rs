@@ -5,8 +5,7 @@ use std::io::Write;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-
-use crate::base::reply::{Reply, reply};
+use kelson_shared::base::reply::{Reply, reply};
 
 /// Returns a successful response with `text`, which is compressed if the `request` headers accept that.
 pub(super) fn negotiated(request: &HeaderMap, kind: HeaderValue, text: String) -> Reply {

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kelson_shared::base::metrics_text::Text;
+
 use super::health::{Check, PROBES};
-use crate::frontend::metrics::Text;
 
 /// Outcomes of one check of one probe.
 #[derive(Default)]

@@ -4,12 +4,12 @@
 use std::fmt::Write;
 
 use http::StatusCode;
+use kelson_shared::base::query::Query;
+use kelson_shared::base::reply::{Reply, TEXT_PLAIN, plain_text, reply};
 use kelson_storage::command::AlarmKind;
 
 use super::counters::Counters;
 use super::member::Member;
-use super::query::Query;
-use crate::base::reply::{Reply, TEXT_PLAIN, plain_text, reply};
 
 /// The body of a successful `/health`.
 pub(super) const HEALTHY: &str = r#"{"health":"true","reason":""}"#;

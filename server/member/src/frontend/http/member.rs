@@ -4,14 +4,15 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kelson_raft::health::DiskPart;
 use kelson_raft::node::Node;
+use kelson_shared::base::metrics_text::Text;
+use kelson_shared::base::version::STORAGE_VERSION;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 use kelson_storage::sys::budget;
 
 use crate::api::services::downgrade;
-use crate::base::version::STORAGE_VERSION;
-use crate::frontend::metrics::{self, Text};
-use crate::rpc::errors::ClientError;
+use crate::frontend::metrics;
 use crate::watch::WatchHub;
 
 /// A member, as far as its health is concerned. Texts of errors are what etcd's client errors print as.

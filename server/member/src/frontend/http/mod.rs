@@ -11,29 +11,27 @@ mod counters;
 pub mod health;
 pub mod member;
 pub(crate) mod path;
-pub mod query;
 #[cfg(test)]
 mod tests;
 mod variables;
-pub mod wait;
 
 use std::sync::{Arc, OnceLock};
 
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use kelson_raft::node::Node;
+use kelson_shared::base::query::Query;
+use kelson_shared::base::reply::{Reply, TEXT_PLAIN, not_found, plain_text, reply};
+use kelson_shared::base::version::SERVER_VERSION;
+use kelson_shared::status::wait::{Reason, Wait};
+use kelson_shared::tls::Certificates;
 use parking_lot::Mutex;
 
 use self::counters::Counters;
 use self::health::Probe;
 use self::member::{Member, Starting};
-use self::query::Query;
 use self::variables::Variables;
-use self::wait::{Reason, Wait};
-use crate::base::reply::{Reply, TEXT_PLAIN, not_found, plain_text, reply};
-use crate::base::version::SERVER_VERSION;
 use crate::frontend::metrics::Services;
 use crate::security::auth::policy;
-use crate::security::tls::Certificates;
 
 /// The set of endpoints that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +187,7 @@ impl Endpoints {
     }
 
     fn metrics(&self, request: &http::HeaderMap) -> Reply {
-        let mut text = crate::frontend::metrics::Text::default();
+        let mut text = kelson_shared::base::metrics_text::Text::default();
         self.member().metrics(&mut text);
         self.shared.counters.write(&mut text);
         crate::frontend::metrics::health::certificates(&mut text, self.certificates());
@@ -198,7 +196,7 @@ impl Endpoints {
         }
         crate::frontend::metrics::build(&mut text);
         crate::frontend::metrics::process::write(&mut text);
-        crate::frontend::metrics::descriptors::write(&mut text, crate::base::descriptors::budget());
+        crate::frontend::metrics::descriptors::write(&mut text, kelson_shared::base::descriptors::budget());
         text.counter(
             "kelson_log_dropped_lines_total",
             "Log lines dropped because a log output was blocked or failing.",

@@ -2,8 +2,7 @@
 //! whose base URL ends with a slash sends such paths.
 
 use http::{HeaderValue, StatusCode, Uri, header};
-
-use crate::base::reply::Reply;
+use kelson_shared::base::reply::Reply;
 
 /// Returns the redirect for `uri`, or `None` if its path is canonical. Code 307 keeps the method and the
 /// body.

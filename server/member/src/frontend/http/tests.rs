@@ -3,10 +3,10 @@
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;
+use kelson_shared::base::metrics_text::Text;
 use kelson_storage::command::AlarmKind;
 
 use super::*;
-use crate::frontend::metrics::Text;
 
 #[derive(Clone, Default)]
 struct Scripted {

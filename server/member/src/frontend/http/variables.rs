@@ -1,9 +1,8 @@
 //! `/debug/vars`: those of etcd's expvar variables that do not describe the Go runtime.
 
 use kelson_raft::node::Node;
+use kelson_shared::base::descriptors::soft_limit;
 use serde_json::{Value, json};
-
-use crate::base::descriptors::soft_limit;
 
 /// What the variables of a running member are read from.
 pub(super) struct Variables {

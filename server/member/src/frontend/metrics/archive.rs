@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Text;
-use crate::archive::member::{ArchiveMetrics, Task};
-use crate::base::clock::wall_time;
+use kelson_archive::member::{ArchiveMetrics, Task};
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::metrics_text::Text;
 
 /// Writes the metrics. They exist without an archive too, with the value 0.
 pub(super) fn write(text: &mut Text, metrics: &ArchiveMetrics) {

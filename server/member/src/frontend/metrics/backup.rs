@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Text;
+use kelson_shared::base::metrics_text::Text;
+
 use crate::backup::schedule::BackupMetrics;
 
 /// Writes the metrics. They exist without a schedule too, with the value 0.

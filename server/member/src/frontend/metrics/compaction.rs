@@ -1,9 +1,8 @@
 //! Metrics of physical compaction.
 
 use kelson_raft::metrics::CompactionMetrics;
-
-use super::Text;
-use crate::base::clock::wall_time;
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::metrics_text::Text;
 
 pub(super) fn write(text: &mut Text, metrics: &CompactionMetrics) {
     text.counter(

@@ -1,7 +1,7 @@
 //! Metrics of the listeners' connection pools.
 
-use super::Text;
-use crate::base::descriptors::{Budget, Pool};
+use kelson_shared::base::descriptors::{Budget, Pool};
+use kelson_shared::base::metrics_text::Text;
 
 /// Writes the metrics of all pools.
 pub(crate) fn write(text: &mut Text, budget: &Budget) {

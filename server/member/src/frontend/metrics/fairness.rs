@@ -1,6 +1,7 @@
 //! Metrics of overload: the totals, and those of the heaviest clients.
 
-use super::Text;
+use kelson_shared::base::metrics_text::Text;
+
 use crate::rpc::fairness::{ClientLoad, Usage};
 
 /// Writes the metrics. A client is labelled with a number and its address, because `/metrics` needs no

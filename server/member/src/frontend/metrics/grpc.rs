@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Text;
+use kelson_shared::base::metrics_text::Text;
+
 use crate::rpc::grpc::metrics::{CODES, GrpcMeters, METHODS, MethodMeters};
 
 /// Writes them. `extensive`: how long calls took, too (`--metrics=extensive`).

@@ -2,10 +2,9 @@
 
 use kelson_raft::health::{DiskPart, Election, MemberHealth};
 use kelson_raft::node::Node;
-
-use super::Text;
-use crate::base::elections::is_recent_failover;
-use crate::security::tls::Certificates;
+use kelson_shared::base::metrics_text::Text;
+use kelson_shared::status::elections::is_recent_failover;
+use kelson_shared::tls::Certificates;
 
 /// Writes the metrics of the disk, the links, the quorum and the elections. Peers' reports are left out,
 /// because each member is scraped itself.

@@ -18,30 +18,29 @@ mod quotas;
 mod replicas;
 mod requests;
 mod storage;
-mod text;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kelson_archive::member::ArchiveMetrics;
 use kelson_raft::node::{Node, NodeStatus};
+use kelson_shared::base::metrics_text::Text;
+use kelson_shared::base::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
+use kelson_shared::config::feature_gates::{FeatureGates, Stage};
+use kelson_shared::tls::{Endpoint, Rejections};
 use kelson_storage::command::{AlarmKind, Range};
 use kelson_storage::store::StoreReader;
 
-pub use self::text::Text;
 use crate::api::services::downgrade;
 use crate::api::services::failover::Failover;
 use crate::api::services::metrics::RequestMeters;
 use crate::api::services::near_quota::NearQuotaCompactions;
 use crate::api::services::prefix_quota::PrefixQuotas;
-use crate::archive::member::ArchiveMetrics;
 use crate::backup::schedule::BackupMetrics;
-use crate::base::version::{KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
-use crate::config::feature_gates::{FeatureGates, Stage};
 use crate::lease::LeaseKeeper;
 use crate::rpc::fairness::Fairness;
 use crate::rpc::grpc::metrics::GrpcMeters;
 use crate::rpc::response_budget::ResponseBudget;
-use crate::security::tls::{Endpoint, Rejections};
 use crate::watch::WatchHub;
 
 /// What the configuration contributes.

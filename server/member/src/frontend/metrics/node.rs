@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use kelson_raft::metrics::{Counter, Gauge, Histogram, Metrics, PeerMetrics};
 use kelson_raft::node::Node;
-
-use super::Text;
+use kelson_shared::base::metrics_text::Text;
 
 /// Where a family with one series per member has its values.
 enum Measure {

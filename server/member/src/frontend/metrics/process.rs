@@ -1,9 +1,9 @@
 //! Process metrics, under the names that Prometheus client libraries use. A value that the operating
 //! system does not report is omitted.
 
-use super::Text;
-use crate::base::descriptors;
-use crate::base::platform::platform;
+use kelson_shared::base::descriptors;
+use kelson_shared::base::metrics_text::Text;
+use kelson_shared::base::platform::platform;
 
 /// Writes them.
 pub(crate) fn write(text: &mut Text) {

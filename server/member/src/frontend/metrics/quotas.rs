@@ -1,8 +1,8 @@
 //! Metrics of `--compact-near-quota` and `--quota-prefix-bytes`.
 
+use kelson_shared::base::metrics_text::Text;
 use kelson_storage::store::StoreReader;
 
-use super::Text;
 use crate::api::services::near_quota::NearQuotaCompactions;
 use crate::api::services::prefix_quota::{PrefixQuotas, PrefixUsage};
 

@@ -1,8 +1,7 @@
 //! Metrics of read replicas. etcd has none of them.
 
 use kelson_raft::node::Node;
-
-use super::Text;
+use kelson_shared::base::metrics_text::Text;
 
 /// Writes whether this member is a replica, and the lag of each learner.
 ///

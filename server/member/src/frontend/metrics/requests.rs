@@ -1,6 +1,7 @@
 //! Metrics of request durations and of the response budget.
 
-use super::Text;
+use kelson_shared::base::metrics_text::Text;
+
 use crate::api::services::metrics::{ByFate, RequestMeters};
 use crate::rpc::response_budget::BudgetUsage;
 

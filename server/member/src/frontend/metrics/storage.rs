@@ -1,8 +1,7 @@
 //! Metrics of compression and encryption at rest.
 
 use kelson_raft::node::StorageStatus;
-
-use super::Text;
+use kelson_shared::base::metrics_text::Text;
 
 pub(super) fn write(text: &mut Text, status: StorageStatus) {
     text.gauge(

@@ -24,6 +24,10 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kelson_raft::runtime::wakeups::batched;
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::base::workers::Pool;
+use kelson_shared::config::Keepalive;
+use kelson_shared::config::http::HttpSettings;
 use kelson_storage::limits::REQUEST_BYTES_DEFAULT;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
@@ -42,17 +46,13 @@ use super::request_body::RequestBody;
 use super::stream::Stream;
 use super::web::{self, Web};
 use super::{first_request, head};
-use crate::base::key_text::bounded;
-use crate::base::woken::when_woken;
-use crate::base::workers::Pool;
-use crate::config::Keepalive;
-use crate::config::http::HttpSettings;
 use crate::frontend::gateway::{self, GatewayBody, Session};
 use crate::frontend::http::access::{self, Arrival};
 use crate::frontend::http::{Endpoints, Surface};
 use crate::rpc::fairness::BACKLOG_BYTES_MAX;
 use crate::rpc::grpc::is_endless;
 use crate::rpc::grpc::slices::Sliced;
+use crate::rpc::woken::when_woken;
 use crate::security::auth::Peer;
 use crate::watch::Library;
 
@@ -279,7 +279,7 @@ impl<G: Grpc> Site<G> {
                     None => web::answer_endpoint(endpoints, *surface, &request).await,
                 }
             }
-            (None, _) => crate::base::reply::not_found(),
+            (None, _) => kelson_shared::base::reply::not_found(),
         };
         reply.map(|body| EitherBody::Left(SiteBody::Plain(body)))
     }

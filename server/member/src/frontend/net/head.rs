@@ -2,8 +2,7 @@
 
 use http::{Method, Request, Response, Version, header};
 use hyper::body::Body;
-
-use crate::base::reply::Reply;
+use kelson_shared::base::reply::Reply;
 
 /// Whether the response to `request` must pass through [`without_content`].
 pub(super) fn is_over_http2<B>(request: &Request<B>) -> bool {

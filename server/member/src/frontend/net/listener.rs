@@ -5,12 +5,13 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kelson_shared::base::descriptors::{Permit, Pool, budget};
+use kelson_shared::base::socket::{Address, Listening};
+use kelson_shared::config::urls::Url;
+use kelson_shared::tls::open_clients::Recheck;
+use kelson_shared::tls::{Acceptor, Endpoint, HANDSHAKE_TIMEOUT, Rejections};
+
 use super::stream::{Socket, Stream};
-use crate::base::descriptors::{Permit, Pool, budget};
-use crate::base::socket::{Address, Listening};
-use crate::config::urls::Url;
-use crate::security::tls::open_clients::Recheck;
-use crate::security::tls::{Acceptor, Endpoint, HANDSHAKE_TIMEOUT, Rejections};
 
 /// The first byte of a TLS connection: the type of a handshake record. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;

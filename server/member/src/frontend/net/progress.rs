@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use kelson_shared::base::platform::platform;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::stream::{Socket, Stream};
-use crate::base::platform::platform;
 use crate::rpc::fairness::Connection;
 
 /// The size of an HTTP/2 PING frame. A client's library exchanges those although its application reads

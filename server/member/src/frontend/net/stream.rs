@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+pub use kelson_shared::base::socket::Socket;
+use kelson_shared::passed_on;
+use kelson_shared::tls::clients::ClientCertificate;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
-pub use crate::base::socket::Socket;
-use crate::base::socket::passed_on;
 use crate::frontend::http::access::Arrival;
 use crate::security::auth::Peer;
-use crate::security::tls::clients::ClientCertificate;
 
 /// A connection, ready for HTTP.
 #[derive(Debug)]

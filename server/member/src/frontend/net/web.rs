@@ -3,16 +3,16 @@
 //! status page gets no CORS headers, so that no other origin can read it.
 
 use http::{Method, Request, Response};
+use kelson_shared::base::reply::Reply;
+use kelson_shared::config::http::HttpSettings;
+use kelson_shared::tls::Certificates;
 
 use super::request_body::RequestBody;
 use crate::api::router::Router;
-use crate::base::reply::Reply;
-use crate::config::http::HttpSettings;
 use crate::frontend::gateway::{self, Gateway, GatewayBody, Session};
 use crate::frontend::http::access::{self, Arrival};
 use crate::frontend::http::{Endpoints, Surface, path};
 use crate::frontend::status_page::{self, StatusPage};
-use crate::security::tls::Certificates;
 
 /// What a member's client listeners serve besides gRPC and the endpoints.
 pub(crate) struct Web {

@@ -2,10 +2,9 @@
 
 use std::cmp::Reverse;
 
+use kelson_shared::base::key_text::{escape, readable};
+use kelson_shared::status::report::{Breakdown, Row};
 use kelson_storage::mvcc::index::prefixes::Usage;
-
-use super::report::{Breakdown, Row};
-use crate::base::key_text::{escape, readable};
 
 /// Most rows that are replaced by their children. Each costs one more listing.
 const EXPANSIONS_MAX: usize = 2;

@@ -5,28 +5,30 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
+use kelson_archive::member::Task;
 use kelson_raft::health::{DiskPart, Election, MemberHealth};
 use kelson_raft::node::{Node, NodeStatus, PeerView};
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::base::key_text;
+use kelson_shared::base::key_text::{bounded, readable};
+use kelson_shared::base::version::{KELSON_BUILD, KELSON_VERSION, SERVER_VERSION};
+use kelson_shared::config;
+use kelson_shared::config::Config;
+use kelson_shared::config::prefix_rules::Flaw;
+use kelson_shared::config::urls::Url;
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report;
+use kelson_shared::status::report::{MEMBERS_MAX, Report, URLS_MAX, micros, millis};
+use kelson_shared::tls::clients::{Client, Usage};
+use kelson_shared::tls::{Certificates, Expiry};
 use kelson_storage::command::AlarmKind;
 
 use super::breakdown::breakdown;
 use super::history::History;
-use super::report::{self, MEMBERS_MAX, Report, URLS_MAX, micros, millis};
 use super::{problems, quorum, restart, samples};
 use crate::api::activity::SlowRequest;
-use crate::api::services::ServiceContext;
-use crate::api::services::downgrade;
-use crate::archive::member::Task;
-use crate::base::clock::wall_time;
-use crate::base::key_text::{self, bounded, readable};
-use crate::base::problem_kind::ProblemKind;
-use crate::base::version::{KELSON_BUILD, KELSON_VERSION, SERVER_VERSION};
-use crate::config::prefix_rules::Flaw;
-use crate::config::urls::Url;
-use crate::config::{self, Config};
+use crate::api::services::{ServiceContext, downgrade};
 use crate::rpc::fairness::ClientLoad;
-use crate::security::tls::clients::{Client, Usage};
-use crate::security::tls::{Certificates, Expiry};
 use crate::watch::SlowWatcher;
 
 /// Most rows of keys by prefix.
@@ -368,7 +370,7 @@ fn archive(context: &ServiceContext) -> Option<report::Archive> {
     let metrics = &context.shared.archive;
     Some(report::Archive {
         age_seconds: metrics.age(wall_time())?.as_secs(),
-        timeline: context.reader().timeline().map(|timeline| crate::archive::name::directory(timeline.id)),
+        timeline: context.reader().timeline().map(|timeline| kelson_archive::name::directory(timeline.id)),
         newest_time_ms: metrics.newest_ms(),
         queue_bytes: metrics.queue_bytes.load(Ordering::Relaxed),
         gaps: metrics.gaps.load(Ordering::Relaxed),

@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::status::report::{Point, millis};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::report::{Point, millis};
 use super::samples;
 use crate::api::activity::{Counts, KeySample};
 use crate::api::services::ServiceContext;
-use crate::base::clock::wall_time;
 
 /// Time between two samples.
 const INTERVAL: Duration = Duration::from_secs(2);

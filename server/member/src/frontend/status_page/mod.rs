@@ -9,14 +9,10 @@
 mod breakdown;
 mod collect;
 mod history;
-pub mod page;
-pub mod problem;
 pub mod problems;
 mod quorum;
-pub mod report;
 mod restart;
 mod samples;
-pub mod units;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,18 +23,20 @@ use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
 use kelson_proto::etcdserverpb::AuthenticateRequest;
+use kelson_shared::base::query::Query;
+use kelson_shared::base::reply::{Reply, not_found};
+use kelson_shared::config::Config;
+use kelson_shared::rpc::errors::{ClientError, Code};
+use kelson_shared::status::page::{
+    LOGIN_PATH, REPORT_PATH, failure, file, json, parse_prefix, protect, with_header,
+};
+use kelson_shared::status::report::{Login, Session};
+use kelson_shared::status::wait::Wait;
+use kelson_shared::tls::Certificates;
 
 use self::history::History;
-use self::page::{LOGIN_PATH, REPORT_PATH, failure, file, json, parse_prefix, protect, with_header};
-use self::report::{Login, Session};
 use crate::api::router::Router;
-use crate::base::reply::{Reply, not_found};
-use crate::config::Config;
-use crate::frontend::http::query::Query;
-use crate::frontend::http::wait::Wait;
-use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::{Peer, policy};
-use crate::security::tls::Certificates;
 
 /// Largest body of a login, in bytes: twice the longest user name.
 const LOGIN_BYTES_MAX: usize = 64 * 1024;

@@ -1,19 +1,19 @@
 //! Decides what in a report needs attention, so that the page, `kelson status` and `kelson doctor` agree. The
 //! alert rules in `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
 
+use kelson_archive::deletion::is_lock;
+use kelson_archive::member::Task;
 use kelson_raft::space::QUOTA_ROOM_PERCENT;
-use kelson_storage::disk::DiskSpace;
-
-use super::problem::{NearExpiry, expiry, frequent_elections};
-use super::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, Report};
-use super::units::{bytes, micros, percent, seconds};
-use crate::api::services::{ServiceContext, volumes};
-use crate::archive::deletion::is_lock;
-use crate::archive::member::Task;
-use crate::base::dial_cause::Cause;
-use crate::base::problem_kind::{
+use kelson_shared::base::dial_cause::Cause;
+use kelson_shared::status::problem::{NearExpiry, expiry, frequent_elections};
+use kelson_shared::status::problem_kind::{
     DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY,
 };
+use kelson_shared::status::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, Report};
+use kelson_shared::status::units::{bytes, micros, percent, seconds};
+use kelson_storage::disk::DiskSpace;
+
+use crate::api::services::{ServiceContext, volumes};
 
 /// Share of the quota from which the size is a problem, in percent.
 const QUOTA_PERCENT: u128 = 80;
@@ -325,7 +325,8 @@ fn archive(report: &Report) -> Option<Problem> {
     let archive = report.archive.as_ref()?;
     let has_never_worked = archive.newest_time_ms.is_none() && archive.error.is_some();
     let cause = archive.error.as_ref().map(|error| format!(" Last failure: {error}"));
-    let (age, cause) = (super::units::seconds(archive.age_seconds), cause.unwrap_or_default());
+    let (age, cause) =
+        (kelson_shared::status::units::seconds(archive.age_seconds), cause.unwrap_or_default());
     let text = if has_never_worked || archive.age_seconds >= ARCHIVE_SECONDS {
         format!("The changes of the last {age} cannot be restored from the archive.{cause}")
     } else if let [error] = &archive.upkeep_errors[..]
@@ -346,8 +347,8 @@ fn archive(report: &Report) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::Election;
-    use super::super::report::{Archive, Certificate, Link, Quotas, Row, Stall};
+    use kelson_shared::status::report::{Archive, Certificate, Election, Link, Quotas, Row, Stall};
+
     use super::*;
 
     #[test]

@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use kelson_raft::node::{InabilityCause, Reach};
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report::Problem;
+use kelson_shared::status::units::seconds;
 
-use super::report::Problem;
-use super::units::seconds;
 use crate::api::services::ServiceContext;
-use crate::base::problem_kind::ProblemKind;
 
 /// Time from which an inability to serve is a fault, although the member reaches a quorum. With the default
 /// timers, a leader that cannot serve has been replaced by then.
@@ -58,8 +58,9 @@ fn quorum_at_risk(reach: Reach) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
+    use kelson_shared::status::problem_kind::Severity::{Advice, Fault};
+
     use super::*;
-    use crate::base::problem_kind::Severity::{Advice, Fault};
 
     fn unable(voters: usize, reached: usize, seconds: u64) -> Problem {
         let (lasted, reach) = (Duration::from_secs(seconds), Reach { voters, reached });

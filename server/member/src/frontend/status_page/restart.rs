@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kelson_raft::node::Node;
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::report::{FailedDial, MEMBERS_MAX, Problem, URLS_MAX};
+use kelson_shared::tls::{Flaw, FlawKind};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-use super::report::{FailedDial, MEMBERS_MAX, Problem, URLS_MAX};
-use crate::base::key_text::bounded;
-use crate::base::problem_kind::ProblemKind;
-use crate::security::tls::{Flaw, FlawKind};
 
 /// Time for one test dial. It allows for two lost SYNs, and two rounds fit into the doctor's default timeout
 /// of 10 s.

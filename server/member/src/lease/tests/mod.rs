@@ -8,7 +8,7 @@ mod keeping;
 
 use std::time::Duration;
 
-use crate::config::limits::minimum_ttl;
+use kelson_shared::config::limits::minimum_ttl;
 
 #[test]
 fn minimum_ttl_is_one_and_a_half_election_timeouts_rounded_up() {

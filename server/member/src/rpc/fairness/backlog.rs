@@ -5,12 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use kelson_shared::rpc::errors::ClientError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::flow::Flow;
 use super::queue::FairQueue;
-use crate::rpc::errors::ClientError;
 
 /// The memory of all requests that are incomplete or wait, in bytes.
 pub(crate) const BACKLOG_BYTES_MAX: u64 = 1024 * 1024 * 1024;

@@ -8,10 +8,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use kelson_shared::base::key_text::bounded;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::base::key_text::bounded;
 
 /// Number of clients that are reported.
 const HEAVIEST_MAX: usize = 10;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_shared::rpc::errors::ClientError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::backlog::Waiter;
 use super::queue::{FairQueue, FlowKey};
-use crate::rpc::errors::ClientError;
 
 /// What a gate hands out.
 pub(crate) trait Capacity {

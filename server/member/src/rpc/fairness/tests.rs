@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures::{FutureExt, poll};
+use kelson_shared::rpc::errors::ClientError;
 use tokio::time::{Instant, advance};
 
 use super::backlog::CALL_BYTES;
 use super::gate::Capacity;
 use super::window::BYTES_MIN;
 use super::*;
-use crate::rpc::errors::ClientError;
 
 const MIB: u64 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(7);

@@ -11,11 +11,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::{FutureExt, Stream};
 use http::{HeaderMap, HeaderName};
 use hyper::body::Body;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use prost::Message;
 
 use super::metrics::Tally;
 use super::{PREFIX_BYTES, gzip};
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::fairness::{Held, Source};
 
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");

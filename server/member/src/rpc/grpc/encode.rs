@@ -10,15 +10,15 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use hyper::body::{Body, Frame};
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::base::escape;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use prost::Message;
 
 use super::PREFIX_BYTES;
 use super::metrics::CallMeter;
 use super::repeated::{RepeatedField, SHARED_BYTES_MIN};
 use super::slices::Slicer;
-use crate::base::blocking::spawn_blocking;
-use crate::base::escape;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::fairness::Unread;
 use crate::rpc::response_budget::Reservation;
 

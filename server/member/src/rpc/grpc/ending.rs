@@ -5,9 +5,9 @@ use std::task::Poll;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
+use kelson_shared::rpc::errors::ClientError;
 
-use crate::base::woken::when_woken;
-use crate::rpc::errors::ClientError;
+use crate::rpc::woken::when_woken;
 
 /// Returns `responses` until `end` resolves, and then that error. Responses that are not sent by then are
 /// dropped.

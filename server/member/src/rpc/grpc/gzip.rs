@@ -7,10 +7,9 @@ use std::io::{ErrorKind, Read};
 
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use tokio::sync::Semaphore;
-
-use crate::base::blocking::spawn_blocking;
-use crate::rpc::errors::{ClientError, Code};
 
 /// The longest message that is decompressed on the runtime, in bytes before and after.
 const INLINE_COMPRESSED_BYTES_MAX: usize = 4 * 1024;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use kelson_raft::metrics::{Counter, Histogram};
+use kelson_shared::rpc::errors::Code;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::PREFIX_BYTES;
-use crate::rpc::errors::Code;
 
 /// How the two sides of a method speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
-
-use crate::rpc::errors::{ClientError, Code};
+use kelson_shared::rpc::errors::{ClientError, Code};
 
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 

@@ -18,13 +18,13 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_shared::config::limits::RESPONSE_MEMORY_BYTES_DEFAULT;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::pool::{Pool, STALL_TIMEOUT};
-use crate::config::limits::RESPONSE_MEMORY_BYTES_DEFAULT;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::fairness::{Flow, Waiter};
 
 /// Maximum number of reads that run concurrently off the runtime; the others wait. Each may use an equal

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use kelson_raft::node::Node;
+use kelson_shared::base::key_text::is_printable;
+use kelson_shared::base::secret;
+use kelson_shared::config::Config;
+use kelson_shared::rpc::password_hash::hash_password;
 use kelson_storage::auth::{AuthChange, ROOT, Secret};
 use kelson_storage::command::Command;
 use tracing::{info, warn};
 
 use super::new_token_key;
-use super::password_hash::hash_password;
-use crate::base::key_text::is_printable;
-use crate::base::secret;
-use crate::config::Config;
 
 const FLAG: &str = "auth-root-password-file";
 

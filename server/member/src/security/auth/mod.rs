@@ -9,11 +9,9 @@
 pub(crate) mod audit;
 pub(crate) mod enable;
 mod now;
-pub mod password_hash;
 mod passwords;
 mod peer;
 pub(crate) mod policy;
-pub mod root_reset;
 pub(crate) mod startup;
 mod time_exchange;
 mod tokens;
@@ -21,6 +19,9 @@ mod tokens;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use kelson_shared::config::LogRotation;
+use kelson_shared::config::auth::AuthSettings;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{Actor, Auth};
 
 use self::audit::AuditLog;
@@ -30,9 +31,6 @@ pub(crate) use self::peer::Peer;
 pub use self::time_exchange::TimeExchange;
 use self::tokens::Established;
 pub(crate) use self::tokens::{Tokens, new_token_key};
-use crate::config::LogRotation;
-use crate::config::auth::AuthSettings;
-use crate::rpc::errors::ClientError;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
 

@@ -3,9 +3,8 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use kelson_shared::base::clock::wall_time;
 use tokio::time::Instant;
-
-use crate::base::clock::wall_time;
 
 /// One moment, by both clocks of this process.
 #[derive(Clone, Copy, Debug)]

@@ -10,13 +10,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
+use kelson_shared::rpc::errors::ClientError;
+use kelson_shared::rpc::password_hash::{PASSWORD_BYTES_MAX, check_length, hash_password};
 use kelson_storage::auth::Secret;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
-use super::password_hash::{PASSWORD_BYTES_MAX, check_length, hash_password};
-use crate::rpc::errors::ClientError;
 use crate::rpc::fairness::{Gate, Slots, Waiter};
 
 /// Most hashes that are remembered, apart from those in use: twice the users that a cluster can have.

@@ -8,12 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use kelson_raft::node::Node;
+use kelson_shared::config::Config;
+use kelson_shared::data::root_reset::RootReset;
 use kelson_storage::auth::{Actor, AuthChange, ROOT};
 use kelson_storage::command::Command;
 use tracing::{error, info, warn};
-
-use super::root_reset::RootReset;
-use crate::config::Config;
 
 /// Pause before a step is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_raft::node::{Bulletin, Node};
+use kelson_shared::status::problem::CLOCK_SKEW_MS_MAX;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 
 use super::now::{Now, millis};
 use super::tokens::{TokenReport, Tokens};
-use crate::frontend::status_page::problem::CLOCK_SKEW_MS_MAX;
 
 /// Time for which a measurement counts. Members exchange reports once a second.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::data::data_dir::Identity;
+use kelson_shared::data::data_dir::Identity;
 
 /// The inputs of [`decide`](super::decide).
 #[derive(Clone, Debug)]

@@ -37,12 +37,13 @@ mod facts;
 mod tests;
 mod without_data;
 
+use kelson_shared::data::data_dir::Identity;
+use kelson_shared::status::wait::Reason;
+
 pub(crate) use self::facts::{
     Data, Disk, Evidence, Facts, Flags, Listing, Mark, Peer, PeerState, Peers, Token, View,
 };
 pub(super) use self::without_data::RESOLVE_TIMEOUT;
-use crate::data::data_dir::Identity;
-use crate::frontend::http::wait::Reason;
 
 /// What a member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]

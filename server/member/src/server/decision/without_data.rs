@@ -13,14 +13,14 @@
 use std::time::Duration;
 
 use kelson_raft::error::{lost_state, replacement_steps};
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::data::data_dir::Identity;
+use kelson_shared::status::wait::Reason;
 use kelson_storage::feature_level::FeatureLevel;
 
 use super::{
     CANNOT_FORCE, Evidence, Facts, Listing, Outcome, PeerState, Peers, Problem, Remedy, Token, View, problem,
 };
-use crate::base::escape::shell_word;
-use crate::data::data_dir::Identity;
-use crate::frontend::http::wait::Reason;
 
 /// Time for which a joining member without `--self-heal` keeps asking its peers. Source: etcd's timeout for
 /// one peer.

@@ -4,8 +4,8 @@
 mod service;
 mod srv;
 
-use crate::config::discovery::Discovery;
-use crate::config::{ClusterSettings, Config};
+use kelson_shared::config::discovery::Discovery;
+use kelson_shared::config::{ClusterSettings, Config};
 
 /// Returns the settings of `config` with the discovered members, this one among them. The future may be
 /// dropped.

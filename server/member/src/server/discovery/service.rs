@@ -8,13 +8,12 @@ use std::time::Duration;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::mvccpb::KeyValue;
+use kelson_shared::config::discovery::Service;
+use kelson_shared::config::{Config, ids};
+use kelson_shared::rpc::client::{Access, Client, Dialer, cause};
 use prost::Message;
 use tonic::{Code, Status};
 use tracing::{info, warn};
-
-use crate::api::client::{Access, Client, Dialer, cause};
-use crate::config::discovery::Service;
-use crate::config::{Config, ids};
 
 /// Pause between two reads of the registry.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

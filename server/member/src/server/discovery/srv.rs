@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::config::Config;
+use kelson_shared::config::srv::look_up;
+use kelson_shared::config::urls::{Url, same_endpoints};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::base::blocking::spawn_blocking;
-use crate::config::Config;
-use crate::config::srv::look_up;
-use crate::config::urls::{Url, same_endpoints};
 use crate::server::decision::RESOLVE_TIMEOUT;
 
 /// Pause between two attempts.

@@ -4,15 +4,15 @@
 use std::io;
 use std::time::Duration;
 
+use kelson_archive::client::User;
+use kelson_archive::object_bucket::ObjectBucket;
+use kelson_archive::{loss, name};
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::config::Config;
+use kelson_shared::config::bootstrap::Bootstrap;
 use tracing::warn;
 
-use crate::archive::client::User;
-use crate::archive::object_bucket::ObjectBucket;
-use crate::archive::{loss, name};
 use crate::backup::schedule::find_backup;
-use crate::base::blocking::spawn_blocking;
-use crate::config::Config;
-use crate::config::bootstrap::Bootstrap;
 
 /// The time for which a start waits for a destination. A new cluster must start while its bucket is down. A
 /// shorter time would let a slow bucket, or slow credentials, pass for an empty one.

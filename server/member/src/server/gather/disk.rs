@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
+use kelson_migration::{adoption, restore};
 use kelson_raft::offline::{self, Records};
+use kelson_shared::config::Config;
+use kelson_shared::data::data_dir::{DataDir, is_bbolt};
+use kelson_shared::data::marks::Marks;
 use kelson_storage::error::Fault;
 use kelson_storage::mutant;
 
-use crate::config::Config;
-use crate::data::data_dir::{DataDir, is_bbolt};
-use crate::data::marks::Marks;
-use crate::import::{adoption, restore};
 use crate::server::decision::{Data, Disk, Evidence, Mark, Token};
 
 /// Returns the facts about a directory that must not be claimed yet, or `None` for any other directory. It

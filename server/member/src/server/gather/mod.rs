@@ -7,8 +7,9 @@ pub(super) mod peers;
 
 use std::time::Duration;
 
+use kelson_shared::config::{Config, urls};
+
 use super::decision::{Facts, Flags, Outcome, decide};
-use crate::config::{Config, urls};
 
 /// Returns the flags that matter to the decision.
 pub(super) fn flags(config: &Config) -> Flags {

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kelson_migration::adoption::etcd_peer;
 use kelson_proto::peer::{ClusterMember, ClusterReply};
 use kelson_raft::import::exchange;
 use kelson_raft::membership::join::{describe, is_offer_to_found};
 use kelson_raft::network::transport::Transport;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::config::Config;
+use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::config::urls::{Url, same_endpoints};
+use kelson_shared::data::data_dir::Identity;
 use tokio_util::sync::CancellationToken;
 
-use crate::base::blocking::spawn_blocking;
-use crate::config::Config;
-use crate::config::bootstrap::Bootstrap;
-use crate::config::urls::{Url, same_endpoints};
-use crate::data::data_dir::Identity;
-use crate::import::adoption::etcd_peer;
 use crate::server::decision::{Listing, Peer, PeerState, Peers, View};
 
 /// The URLs to ask, and the identity of the member that asks.

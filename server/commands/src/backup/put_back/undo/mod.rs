@@ -17,6 +17,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kelson_shared::base::key_text::{bounded, escape};
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 
@@ -33,7 +34,6 @@ use crate::backup::diff;
 use crate::common::arguments::Arguments;
 use crate::common::flag::Flag;
 use crate::common::output::CommandError;
-use kelson_member::base::key_text::{bounded, escape};
 
 /// The flags that select revisions, and say what to do about conflicts.
 #[rustfmt::skip]

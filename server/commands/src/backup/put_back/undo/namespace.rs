@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use kelson_shared::base::key_text::escape;
 use kelson_storage::key_value::KeyValue;
 
 use crate::backup::kubernetes::value::{Phase, deletion_time};
 use crate::common::output::{CommandError, say};
-use kelson_member::base::key_text::escape;
 
 /// Seconds by which the clocks of kube-apiserver and of the members may differ.
 const SKEW_SECONDS_MAX: u64 = 3600;

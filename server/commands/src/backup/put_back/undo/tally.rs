@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
+use kelson_shared::base::key_text::bounded;
 use kelson_storage::key_value::KeyValue;
 
 use super::super::cluster::Record;
-use kelson_member::base::key_text::bounded;
 
 /// Most authors that a message lists.
 const AUTHORS_MAX: usize = 10;

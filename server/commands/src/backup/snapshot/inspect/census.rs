@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 
+use kelson_shared::base::key_text::bounded;
 use kelson_storage::key_value::KeyValue;
 
 use crate::backup::kubernetes::keys::{Root, after_part};
 use crate::backup::kubernetes::value::Form;
-use kelson_member::base::key_text::bounded;
 
 /// Most forms that keys share. A key with a further form has a copy of its own, which is freed with the key's
 /// next change. So a history in which every value has another form does not fill the memory.

@@ -10,6 +10,8 @@ use std::io::{self, Write};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kelson_shared::base::key_text::{bounded, escape};
+use kelson_shared::status::units::bytes;
 use serde_json::json;
 
 use self::census::{Census, Group, NOT_ENCRYPTED};
@@ -19,8 +21,6 @@ use crate::common::arguments::Arguments;
 use crate::common::command::{Command, Takes};
 use crate::common::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
 use crate::common::output::{CommandError, say};
-use kelson_member::base::key_text::{bounded, escape};
-use kelson_member::frontend::status_page::units::bytes;
 
 /// Most characters to which the prefixes are padded. A longer prefix shifts only its own line.
 const PREFIX_COLUMNS_MAX: usize = 64;

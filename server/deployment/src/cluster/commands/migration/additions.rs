@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::output::CommandError;
+use kelson_shared::base::version::{PREVIOUS_RELEASE, is_too_old};
 
 use super::MigrationInputs;
 use crate::cluster::act::Cluster;
@@ -25,9 +28,6 @@ use crate::setup::env_file::Variables;
 use crate::setup::settings::Unit;
 use crate::setup::trust_log::{self, Change};
 use crate::setup::{environment, static_pod, syntax_error};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::output::CommandError;
-use kelson_member::base::version::{PREVIOUS_RELEASE, is_too_old};
 
 /// How long the members may take to show that their backups work.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,6 +5,12 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::Flag;
+use kelson_commands::common::output::CommandError;
+use kelson_migration::shadow_dir::BESIDE_MEMBER;
+use kelson_shared::base::version::UNOPTIMIZED_BUILD;
 
 use super::additions::Additions;
 use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, kubeadm, open, parse_image};
@@ -26,12 +32,6 @@ use crate::setup::pull::{self, Installation, Listing};
 use crate::setup::secrets::{CLUSTER_ID_FILE, new_token};
 use crate::setup::settings::{ETCD_UNIT_FILE, ETCD_USER_FILE, Unit};
 use crate::setup::{archive, trust_log};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
-use kelson_commands::common::output::CommandError;
-use kelson_member::base::version::UNOPTIMIZED_BUILD;
-use kelson_member::import::shadow_dir::BESIDE_MEMBER;
 
 #[rustfmt::skip]
 pub(crate) const COMMAND: Command = Command {

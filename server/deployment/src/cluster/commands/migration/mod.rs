@@ -8,6 +8,12 @@ pub(super) mod leave;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::connection;
+use kelson_commands::common::flag::{ETCDCTL, Flag};
+use kelson_commands::common::output::{CommandError, say};
+use kelson_shared::base::escape::shell_word;
+use kelson_shared::base::key_text::printable;
 
 use super::shared::{self, BINARY};
 use crate::cluster::desired::binary::{Binary, Recipients};
@@ -25,12 +31,6 @@ use crate::setup::directory::Directory;
 use crate::setup::names::check_login;
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::{directory_operand, syntax_error};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::connection;
-use kelson_commands::common::flag::{ETCDCTL, Flag};
-use kelson_commands::common::output::{CommandError, say};
-use kelson_member::base::escape::shell_word;
-use kelson_member::base::key_text::printable;
 
 #[rustfmt::skip]
 const MACHINES: &[Flag] = &[

@@ -11,16 +11,20 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::Context;
+use kelson_commands::common::arguments::Arguments;
+use kelson_commands::common::command::{Command, Takes};
+use kelson_commands::common::flag::{ETCDCTL, Flag};
+use kelson_commands::common::output::CommandError;
+use kelson_shared::base::escape::shell_word;
 
 use self::survey::Survey;
 use super::shared::{self, BINARY, CONSENT, LOGIN};
-use crate::cluster::deployments;
 use crate::cluster::desired::binary::{Binary, Recipients};
 use crate::cluster::desired::checked_address;
 use crate::cluster::forecast::Forecast;
 use crate::cluster::run::{Consent, ask, tell};
 use crate::cluster::world::{Suffrage, World};
-use crate::cluster::{notices, plan};
+use crate::cluster::{deployments, notices, plan};
 use crate::setup::cluster_env::{self, ClusterEnv};
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::Directory;
@@ -28,11 +32,6 @@ use crate::setup::names::check_login;
 use crate::setup::pull::{self, Listing, Login, Update};
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::{directory_operand, syntax_error};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::{ETCDCTL, Flag};
-use kelson_commands::common::output::CommandError;
-use kelson_member::base::escape::shell_word;
 
 #[rustfmt::skip]
 pub(super) const COMMAND: Command = Command {

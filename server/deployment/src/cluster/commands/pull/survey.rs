@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{anyhow, bail};
+use kelson_shared::config::urls::Url;
 
 use crate::cluster::desired::binary::Binary;
 use crate::cluster::desired::checked_address;
@@ -16,7 +17,6 @@ use crate::setup::names::{MemberAddress, check_login};
 use crate::setup::pull::{Installation, Listing};
 use crate::setup::secrets::{CLUSTER_ID_FILE, new_token};
 use crate::setup::{clients, revocation, settings, trust_log};
-use kelson_member::config::urls::Url;
 
 /// Most machines that are read. A report lists at most 64 members.
 const MACHINES_MAX: usize = 128;

@@ -1,9 +1,10 @@
 //! Compares the users of a backup with those of the running cluster, before a restore stops any member.
 //! Members reveal no password hashes, so `cluster/passwords.rs` compares those later.
 
-use crate::cluster::act::Cluster;
 use kelson_commands::backup::snapshot::access::{AUTH_TURNED_OFF, Access, check_gains};
-use kelson_member::frontend::status_page::report::Report;
+use kelson_shared::status::report::Report;
+
+use crate::cluster::act::Cluster;
 
 const PASSWORDS_NOTICE: &str =
     "Users keep their present passwords, which are read from the hosts' data once the members have stopped.";

@@ -3,10 +3,11 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use kelson_archive::variables::Role;
+use kelson_shared::config::archive::Location;
+
 use crate::cluster::desired::DesiredMember;
 use crate::setup::settings::CONFIG_DIRECTORY;
-use kelson_member::archive::variables::Role;
-use kelson_member::config::archive::Location;
 
 /// Returns the variables of `member` that an export from `url` needs besides the
 /// workstation's own, which are `workstation_names`. `root` is the cluster's directory.

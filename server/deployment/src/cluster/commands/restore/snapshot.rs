@@ -8,6 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow};
+use kelson_commands::backup::snapshot::access::Access;
+use kelson_commands::backup::snapshot::input::Input;
+use kelson_commands::common::arguments::{Arguments, environment};
+use kelson_commands::common::output::CommandError;
+use kelson_commands::common::progress;
+use kelson_shared::base::envelope::{AGE_MAGIC, Identities};
 use kelson_storage::etcd::{Database, Status};
 use tempfile::TempPath;
 
@@ -17,12 +23,6 @@ use crate::cluster::desired::record::{Record, SNAPSHOT_COPY};
 use crate::cluster::run::tell;
 use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::directory::Directory;
-use kelson_commands::backup::snapshot::access::Access;
-use kelson_commands::backup::snapshot::input::Input;
-use kelson_commands::common::arguments::{Arguments, environment};
-use kelson_commands::common::output::CommandError;
-use kelson_commands::common::progress;
-use kelson_member::base::envelope::{AGE_MAGIC, Identities};
 
 /// Where the data of a restore comes from.
 pub(super) enum Source {

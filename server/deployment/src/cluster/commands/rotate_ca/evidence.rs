@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use kelson_commands::diagnosis::status::client_certificates::in_use;
+use kelson_shared::status::report::Report;
 
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::ending::unloaded_flag;
 use crate::cluster::notices::CLIENT_MEMORY_SECONDS;
 use crate::cluster::remote::pause;
-use kelson_commands::diagnosis::status::client_certificates::in_use;
-use kelson_member::frontend::status_page::report::Report;
 
 /// How long to wait for the next member to load the directory's files. A member polls its files every 5 s.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ mod model;
 mod operator;
 mod static_pods;
 
-use kelson_member::base::version::{KELSON_VERSION, PREVIOUS_RELEASE};
+use kelson_shared::base::version::{KELSON_VERSION, PREVIOUS_RELEASE};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -2,15 +2,15 @@
 //! Apply validates each change and checks its caller.
 
 use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
+use kelson_shared::base::key_text::{ascii, bounded};
+use kelson_shared::rpc::convert::auth::{IntoChange, has_password, hashed_password};
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::auth::AuthChange;
 use kelson_storage::command::Command;
 use prost::Message;
 use tracing::info;
 
 use crate::api::services::ServiceContext;
-use crate::base::key_text::{ascii, bounded};
-use crate::rpc::convert::auth::{IntoChange, has_password, hashed_password};
-use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::new_token_key;
 
 /// Characters of a change that the log shows.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::node::InabilityCause;
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::AuthChange;
 use kelson_storage::command::Command;
 
 use crate::api::services::ServiceContext;
 use crate::api::services::failover::unable_until;
-use crate::base::key_text::bounded;
-use crate::rpc::errors::ClientError;
 use crate::security::auth::{Now, new_token_key};
 
 /// Most keys that one login draws. A key is discarded again only by a change of the members or of the feature

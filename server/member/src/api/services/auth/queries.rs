@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use kelson_proto::authpb;
-use kelson_proto::etcdserverpb as pb;
+use kelson_proto::{authpb, etcdserverpb as pb};
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{Access, Auth, Permission, ROOT};
 
 use crate::api::services::ServiceContext;
-use crate::rpc::errors::ClientError;
 
 async fn newest(context: &ServiceContext) -> Result<Arc<Auth>, ClientError> {
     context.read_barrier().await?;

@@ -9,12 +9,12 @@ use kelson_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
+use kelson_shared::rpc::errors::ClientError;
 
 pub use super::observe::observe;
 use super::turn;
 use super::wait_queue::{self, Place};
 use crate::api::services::{ServiceContext, kv};
-use crate::rpc::errors::ClientError;
 
 /// Waits until elected. A candidate that goes away while it waits resigns.
 pub async fn campaign(

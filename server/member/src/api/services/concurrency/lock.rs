@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use kelson_shared::rpc::errors::ClientError;
 
 use super::turn;
 use super::wait_queue::Place;
 use crate::api::services::{ServiceContext, kv};
-use crate::rpc::errors::ClientError;
 
 /// Waits for the lock. A lease that holds it already gets it again at once; a caller that goes away while it
 /// waits gives up its place.

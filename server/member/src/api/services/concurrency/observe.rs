@@ -10,11 +10,11 @@ use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::event::EventType;
 use kelson_proto::mvccpb::{Event, KeyValue};
 use kelson_proto::v3electionpb::{LeaderRequest, LeaderResponse};
+use kelson_shared::rpc::errors::ClientError;
 use prost::Message;
 
 use super::wait_queue;
 use crate::api::services::{ServiceContext, kv};
-use crate::rpc::errors::ClientError;
 use crate::watch::{REASON_NEW_PASSWORD, WatchResponses};
 
 /// Tells who leads, from now on. Waits while nobody does; ends when the watch below it ends. The first read
@@ -137,7 +137,7 @@ async fn next_of(watch: &mut WatchResponses) -> Result<Option<pb::WatchResponse>
 fn put_by(event: &Bytes) -> Result<Option<KeyValue>, ClientError> {
     let event = Event::decode(event.clone()).map_err(|error| {
         tracing::error!(%error, "failed to decode an event");
-        ClientError::other(crate::rpc::errors::Code::Internal, "etcdserver: unreadable event")
+        ClientError::other(kelson_shared::rpc::errors::Code::Internal, "etcdserver: unreadable event")
     })?;
     let is_put = event.r#type() == EventType::Put;
     Ok(if is_put { event.kv } else { None })

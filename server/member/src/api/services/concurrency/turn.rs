@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::KeyValue;
+use kelson_shared::rpc::errors::{ClientError, Code};
 
 use super::wait_queue::{
     self, Place, created_at, delete_op, oldest, pair, pairs_read, range_op, revision_of, single,
 };
 use crate::api::services::{ServiceContext, kv};
-use crate::rpc::errors::{ClientError, Code};
 
 /// How often a withdrawal is tried while the member has no leader, and the pause after each attempt.
 const WITHDRAWAL_ATTEMPTS: u32 = 60;

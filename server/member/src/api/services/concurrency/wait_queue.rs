@@ -8,10 +8,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::{FutureExt, StreamExt};
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::mvccpb::KeyValue;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use prost::Message;
 
 use crate::api::services::{ServiceContext, kv, lease};
-use crate::rpc::errors::{ClientError, Code};
 use crate::watch::WatchResponses;
 
 /// TTL in seconds of the lease that is granted to who brings none. Source: etcd

@@ -1,12 +1,12 @@
 //! Compact: proposes a compaction and, with `physical`, waits until this member has deleted the rows.
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::Command;
 use kelson_storage::store::outcome::Applied;
 
 use crate::api::services::ServiceContext;
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 
 /// Forgets history below a revision; with `physical`, answers once the rows are gone from this member's
 /// database.

@@ -5,9 +5,9 @@
 //! that it is malformed. No input can overflow the stack.
 
 use bytes::{Buf, Bytes};
+use kelson_shared::rpc::errors::ClientError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::decode::{MALFORMED, malformed};
 
 /// Deepest nesting of messages that Go's protobuf decoder follows. Source: `protowire.DefaultRecursionLimit`.
@@ -25,7 +25,7 @@ const OP_TXN: u32 = 4;
 const TXN_COMPARES: u32 = 1;
 
 /// Returns the number of compares and operations in `wire`, or `None` as soon as one list exceeds `max_ops`
-/// as [`convert::txn`](crate::rpc::convert::txn) counts it. Decoding an empty operation takes a hundred times
+/// as [`convert::txn`](kelson_shared::rpc::convert::txn) counts it. Decoding an empty operation takes a hundred times
 /// its size.
 ///
 /// What is malformed or nested too deeply is left uncounted, because the decoder stops there too.
@@ -131,11 +131,11 @@ fn take_field(message: &mut Bytes, wire_type: WireType) -> Option<Option<Bytes>>
 mod tests {
     use bytes::BufMut;
     use kelson_proto::etcdserverpb::TxnRequest;
+    use kelson_shared::rpc::errors::Code;
     use prost::Message;
     use prost::encoding::{encode_key, encode_varint};
 
     use super::*;
-    use crate::rpc::errors::Code;
 
     /// A transaction that holds `levels - 1` others, one in the other, encoded without recursion.
     fn nested(levels: usize) -> Bytes {
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn counting_refuses_what_the_conversion_refuses() {
         for (levels, max_ops) in (1..8).flat_map(|levels| (0..8).map(move |max_ops| (levels, max_ops))) {
-            let converted = crate::rpc::convert::txn(decode(&nested(levels)).unwrap(), max_ops);
+            let converted = kelson_shared::rpc::convert::txn(decode(&nested(levels)).unwrap(), max_ops);
             let counted = count_operations(&nested(levels), max_ops);
             assert_eq!(counted, converted.ok().map(|_| levels - 1));
         }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::Command;
 use prost::Message;
 
 use super::reply::Reply;
 use super::write;
 use crate::api::services::ServiceContext;
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 
 /// Deletes a range of keys. It is not subject to the quota, because deleting is how a client frees space.
 pub async fn delete_range(

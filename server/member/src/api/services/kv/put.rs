@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::Command;
 use prost::Message;
 
@@ -11,8 +13,6 @@ use super::reply::Reply;
 use super::write;
 use crate::api::services::prefix_quota::{self, Write};
 use crate::api::services::{ServiceContext, quota};
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 
 /// Serves Put.
 pub(crate) async fn put_reply(

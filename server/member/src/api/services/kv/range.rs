@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::Rights;
 use kelson_storage::command::{Range, Txn};
 use kelson_storage::error::Rejected;
@@ -23,8 +25,6 @@ use super::streamed::LongReply;
 use super::{INLINE_KEYS_MAX, range_stream};
 use crate::api::services::metrics::RequestKind;
 use crate::api::services::{ServiceContext, superseded};
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 
 /// The response to a range read.
 pub enum RangeReply {

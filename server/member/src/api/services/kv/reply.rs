@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::store::RangeQuery;
 use prost::Message;
 
 use super::layout::Outline;
 use super::streamed::{LongReply, Plan};
 use crate::api::services::ServiceContext;
-use crate::rpc::errors::ClientError;
 use crate::rpc::grpc::encode::{ReplyBody, encode, long_reply, reply};
 use crate::rpc::response_budget::Reservation;
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use kelson_proto::etcdserverpb as pb;
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{Command, Txn};
 use kelson_storage::store::ReadView;
 use prost::Message;
@@ -15,8 +17,6 @@ use super::write::{self, WriteResponse};
 use crate::api::services::metrics::RequestKind;
 use crate::api::services::prefix_quota::{self, Write};
 use crate::api::services::{ServiceContext, quota};
-use crate::rpc::convert;
-use crate::rpc::errors::ClientError;
 
 /// Evaluates a transaction's comparisons, and runs one of its two branches. A read-only transaction does not
 /// go through the log.

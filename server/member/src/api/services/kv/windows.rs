@@ -9,6 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use kelson_shared::base::blocking::spawn_blocking;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::mvcc::range::{RangeSize, SortLimits};
 use kelson_storage::store::{RangeCursor, RangeQuery, ReadError};
 use tokio::sync::OwnedSemaphorePermit;
@@ -16,8 +18,6 @@ use tokio::task::JoinError;
 
 use super::INLINE_KEYS_MAX;
 use crate::api::services::ServiceContext;
-use crate::base::blocking::spawn_blocking;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::response_budget::Reservation;
 
 /// The size of a large window, in bytes. The more records one lookup has, the more of them share a page of

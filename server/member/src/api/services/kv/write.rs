@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
 use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
+use kelson_shared::rpc::convert;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::command::Command;
 use kelson_storage::store::outcome::Applied;
 use kelson_storage::store::{DeferredResponse, ResponseReads};
@@ -20,8 +22,6 @@ use super::reply::{Reply, WHOLE_BYTES_MAX};
 use super::streamed::Plan;
 use super::{INLINE_KEYS_MAX, estimate};
 use crate::api::services::ServiceContext;
-use crate::rpc::convert;
-use crate::rpc::errors::{ClientError, Code};
 use crate::rpc::grpc::encode::check_length;
 use crate::rpc::response_budget::Reservation;
 

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use kelson_shared::config::prefix_rules::{Limit, PrefixRules};
 use kelson_storage::command::{Put, Txn, TxnOp};
 use kelson_storage::mutant;
 use kelson_storage::store::StoreReader;
-
-use crate::config::prefix_rules::{Limit, PrefixRules};
 
 /// Bytes by which an update may grow a value in a full prefix. Kubernetes deletes an object that has a
 /// finalizer by first making it larger, so a strict limit would block the cleanup.

@@ -7,6 +7,8 @@
 mod decision;
 mod usage;
 
+use kelson_shared::base::key_text::escape;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::command::Command;
 use kelson_storage::mutant;
 
@@ -14,8 +16,6 @@ pub(crate) use self::decision::Write;
 use self::decision::exceeded;
 pub(crate) use self::usage::{PrefixQuotas, PrefixUsage};
 use super::ServiceContext;
-use crate::base::key_text::escape;
-use crate::rpc::errors::{ClientError, Code};
 
 /// Whether `write` exceeds a limit, as far as this member knows. If so, the caller must ask
 /// [`refuse_if_confirmed`].

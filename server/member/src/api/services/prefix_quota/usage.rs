@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kelson_shared::base::key_text::bounded;
+use kelson_shared::config::prefix_rules::{Limit, PrefixRules};
 use kelson_storage::store::StoreReader;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::base::key_text::bounded;
-use crate::config::prefix_rules::{Limit, PrefixRules};
 
 /// Number of prefixes whose last refusal is remembered.
 const REFUSALS_MAX: usize = 32;

@@ -13,7 +13,7 @@ mod tests;
 pub(super) mod to_json;
 pub(super) mod to_wire;
 
-use crate::rpc::errors::{ClientError, Code};
+use kelson_shared::rpc::errors::{ClientError, Code};
 
 /// Whether `byte` is white space in JSON.
 pub(super) fn is_space(byte: u8) -> bool {

@@ -3,8 +3,9 @@
 //! It does not recurse and reads each byte once, so invalid or deeply nested input is refused at its first
 //! bad byte.
 
+use kelson_shared::rpc::errors::ClientError;
+
 use super::{invalid, is_space};
-use crate::rpc::errors::ClientError;
 
 /// The deepest nesting of objects and arrays. Source: `maxNestingDepth` in Go's `encoding/json`.
 const DEPTH_MAX: usize = 10_000;

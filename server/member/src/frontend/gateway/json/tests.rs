@@ -2,6 +2,7 @@
 //! etcd's.
 
 use kelson_proto::{etcdserverpb as pb, mvccpb};
+use kelson_shared::rpc::errors::ClientError;
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -9,7 +10,6 @@ use rand::{RngExt, SeedableRng};
 use super::schema::schema;
 use super::{scalar, to_wire};
 use crate::frontend::gateway::testing::{check_request, print, scan};
-use crate::rpc::errors::ClientError;
 
 #[test]
 fn integers_are_exact_in_every_notation() {

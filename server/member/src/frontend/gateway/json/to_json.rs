@@ -129,7 +129,7 @@ fn print_scalar(kind: &Kind, number: u64, content: &[u8], json: &mut Vec<u8>) {
         },
         Kind::String => {
             let json = serde_json::Value::from(String::from_utf8_lossy(content)).to_string();
-            crate::base::escape::json_for_terminal(&json).into_owned()
+            kelson_shared::base::escape::json_for_terminal(&json).into_owned()
         }
         Kind::Bytes | Kind::Message(_) => {
             json.push(b'"');

@@ -4,11 +4,11 @@
 //! is set twice is an error. An enum's name may be in any case. An unknown name is an error, because ignoring
 //! it would select the enum's first value, and so run a compare with `NOT_EQUALS` as `EQUAL`.
 
+use kelson_shared::rpc::errors::ClientError;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::schema::{Field, Kind, MessageType};
 use super::{invalid, is_space, scalar};
-use crate::rpc::errors::ClientError;
 
 /// The deepest nesting of messages, which bounds the recursion. Only transactions nest without limit, and the
 /// router refuses them from a depth of 100 with the same error.

@@ -12,17 +12,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_shared::base::calendar;
+use kelson_shared::base::clock::wall_time;
+use kelson_shared::config::{LogOutput, LogRotation};
+use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::member::MemberRecord;
 use serde_json::{Value, json};
 
 use self::targets::Targets;
 use super::Peer;
-use crate::base::calendar;
-use crate::base::clock::wall_time;
-use crate::config::{LogOutput, LogRotation};
 use crate::logging::LineLog;
-use crate::rpc::errors::ClientError;
 
 /// The errors that mean that auth has refused a request.
 const DENIALS: [ClientError; 6] = [

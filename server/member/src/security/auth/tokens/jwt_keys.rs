@@ -8,11 +8,11 @@ use aws_lc_rs::signature::{
     RsaKeyPair,
 };
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey};
+use kelson_shared::base::pem;
+use kelson_shared::base::pem::{Block, Kind};
 use x509_parser::der_parser::parse_der;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::RSAPublicKey;
-
-use crate::base::pem::{self, Block, Kind};
 
 /// Returns the key that signs, if there is one, and the key that verifies.
 pub(super) fn load(

@@ -16,6 +16,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_shared::config::auth::{AuthSettings, TokenKind};
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::auth::{Actor, Auth, AuthChange, Secret};
 use parking_lot::Mutex;
 
@@ -24,8 +26,6 @@ use self::jwt::Jwt;
 use self::retired::{GraceReport, RetiredKeys};
 pub(crate) use self::simple::new_token_key;
 use super::{Identity, Now};
-use crate::config::auth::{AuthSettings, TokenKind};
-use crate::rpc::errors::{ClientError, Code};
 
 /// Bytes of remembered tokens: about 40,000 simple ones. A token that does not fit is verified on each use,
 /// and its use does not extend its life.

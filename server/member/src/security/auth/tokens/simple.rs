@@ -11,10 +11,10 @@ use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Buf;
+use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::auth::{Actor, Auth, Secret};
 
 use super::{Verified, password_hash};
-use crate::rpc::errors::{ClientError, Code};
 use crate::security::auth::now::millis;
 
 /// Bytes of the key, and of the MAC.
