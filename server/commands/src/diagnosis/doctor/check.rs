@@ -1,6 +1,40 @@
 //! [`Check`]: the label and the page of the manual of each finding that only the doctor makes. The problems
 //! that members report themselves have those in
 //! [`ProblemKind`](kelson_member::base::problem_kind::ProblemKind).
+//!
+//! These are faults:
+//!
+//! * `endpoint`: a given endpoint sends no report.
+//! * `waiting`: a member does not serve yet.
+//! * `cluster_id`: the endpoints belong to different clusters, or a member that was left out of a restore
+//!   still runs.
+//! * `split`: two parts of one cluster each have a leader, and differ in their members or their history. Or
+//!   two endpoints have the same member id under different names.
+//! * `other_history`: a member without a leader is not listed by the others, or has another history.
+//! * `peer_url`, `new_connections`: a test dial fails, in the first case because the member advertises
+//!   another URL than the member list has. Both are only advice if another of its URLs works, or if it is the
+//!   only member.
+//! * `only_witnesses`: every voter is a witness.
+//!
+//! These are advice:
+//!
+//! * `unchecked`: a running member other than a witness cannot be queried.
+//! * `leaders`, `member_lists`, `feature_levels`: connected members disagree, which is normal during a
+//!   change.
+//! * `quotas`, `encryption`, `archive_settings`: the members differ in their quotas, in their key, or in
+//!   whether they archive.
+//! * `clock_skew`: two wall clocks differ by more than 1 s. A member is named if a majority agrees on another
+//!   time.
+//! * `disk_latency`, `slow_link`, `compaction`, `backup_age`: a threshold in `checks.rs` is exceeded. A
+//!   snapshot counts as a backup only until its member restarts.
+//! * `compact_near_quota`, `max_learners`: Kubernetes uses the cluster, and a member lacks that flag, or
+//!   replicas use up the learners that `kubeadm join` needs.
+//! * `versions`: the members run different releases, or one that is too old for this one.
+//! * `client_certificate`: a client's certificate expires within 28 days, or has expired.
+//! * `open_port`: a port beyond loopback accepts peers without a certificate, clients with neither a
+//!   certificate nor auth, or passwords without TLS.
+//! * `voting_replica`: a voter runs with `--replica`.
+//! * `voters`: the cluster has one voter, or an even number.
 
 use kelson_member::frontend::http::wait;
 

@@ -1,5 +1,5 @@
-//! [`Diagnosis`]: the findings of `kelson doctor`, as text and as JSON. `docs/internals/status-report.md`
-//! describes the fields.
+//! [`Diagnosis`]: the findings of `kelson doctor`, as text and as JSON. `-w json` prints one object, to which
+//! later releases can add fields and checks.
 
 use std::fmt::Write;
 
@@ -16,12 +16,15 @@ use kelson_member::frontend::status_page::report::Report;
 /// One thing that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
+    /// `fault` or `advice`.
     pub severity: Severity,
     /// A stable label.
     pub check: String,
     /// The member at fault, if it is not the whole cluster.
     pub member_id: Option<String>,
+    /// What is wrong.
     pub text: String,
+    /// What to do about it.
     pub remedy: String,
     /// The path of the page in the manual that covers it.
     pub link: Option<String>,
@@ -59,6 +62,7 @@ pub(super) struct Diagnosis {
     checked: Vec<Checked>,
     /// The members that are witnesses or replicas, or have a priority.
     roles: Vec<Role>,
+    /// The number of findings that are faults.
     pub faults: usize,
     /// The faults first.
     findings: Vec<Finding>,

@@ -2,6 +2,11 @@
 //! No I/O.
 //!
 //! A member that is cut off reports all others as unreachable, so no single report names the right one.
+//!
+//! The doctor names a member that none can dial, one that is outside the largest group of linked members, and
+//! one that all failing links have in common. If one link fails both ways, or no group is the largest, it
+//! lists the links and names no member. The cause is taken from the errors of the dials, in which a name
+//! server that times out shows as no response.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! [`Load`]: the clients and the reads of one member. Each member knows only its own, so `kelson status` asks
-//! them all.
+//! them all. With `-w json`, it adds the results to the report as `loads`.
 
 use std::time::Duration;
 

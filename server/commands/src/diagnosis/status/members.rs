@@ -1,4 +1,6 @@
 //! Fetches the report of a member that another report lists, at the client URLs that it advertises.
+//!
+//! If all given endpoints use TLS, only URLs with TLS are called.
 
 use super::client::{NoReport, Reports, parse};
 use kelson_member::config::urls::Url;

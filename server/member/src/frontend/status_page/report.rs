@@ -1,5 +1,8 @@
-//! The JSON documents of the status page, which `kelson status` reads too. `docs/internals/status-report.md`
-//! describes each field.
+//! The JSON documents of the status page, which `kelson status` reads too.
+//!
+//! `/status/json?prefix=PREFIX` returns a `Report`, or status 400 for a malformed prefix. With `dial=true`
+//! the member first makes test dials, and concurrent requests share one round of them. What is unknown or
+//! switched off is `null`. A response with a status other than 200 is a `Failure`.
 //!
 //! Every text that a client can choose is escaped by [`crate::base::key_text`]. Times are Unix milliseconds,
 //! and ids are hexadecimal strings, because JavaScript's numbers cannot hold them.
@@ -19,60 +22,91 @@ pub(super) const URLS_MAX: usize = 4;
 /// What one member knows about itself and its cluster.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Report {
+    /// When the report was made.
     pub time_ms: u64,
+    /// The cluster's id.
     pub cluster_id: String,
+    /// The reporting member's id.
     pub member_id: String,
+    /// The reporting member's name.
     pub name: String,
+    /// Its release of Kelson.
     pub version: String,
     /// The kind of build, such as `tuned build`.
     pub build: String,
+    /// The version of etcd's API that it serves.
     pub etcd_version: String,
+    /// The time since it began to serve clients.
     pub uptime_seconds: u64,
+    /// Whether auth is enabled.
     pub auth_enabled: bool,
+    /// Its Raft term.
     pub term: u64,
+    /// The newest revision that it has applied.
     pub revision: u64,
+    /// The revision of the last compaction, or 0.
     pub compact_revision: u64,
+    /// The number of live keys.
     pub key_count: u64,
-    /// `None` below feature level 4.
+    /// The random id that a restore replaces; `None` below feature level 4.
     pub history_id: Option<String>,
+    /// The cluster's feature level.
     pub feature_level: u32,
     /// The target version, while a downgrade is enabled.
     pub downgrade: Option<String>,
+    /// `--unsafe-no-fsync`.
     pub unsafe_no_fsync: bool,
     /// `--max-learners`.
     pub max_learners: u64,
+    /// What needs attention, the most urgent first.
     pub problems: Vec<Problem>,
+    /// Up to 64 members.
     pub members: Vec<Member>,
+    /// Up to 64 links that work in only one direction.
     pub one_way_links: Vec<Link>,
-    /// The newest first.
+    /// Up to 16 elections, the newest first.
     pub elections: Vec<Election>,
-    /// The earliest expiry first.
+    /// The member's own certificates and CAs, the earliest expiry first.
     pub certificates: Vec<Certificate>,
+    /// The certificates that clients have presented to it.
     pub client_certificates: ClientCertificates,
+    /// Its URLs for clients and peers.
     pub listeners: Vec<Listener>,
-    /// `--initial-advertise-peer-urls`.
+    /// Up to 4 of its `--initial-advertise-peer-urls`.
     pub advertised_peer_urls: Vec<String>,
-    /// The test dials that have failed. `None` unless the request has asked for test dials.
+    /// The test dials that have failed; `None` without `dial=true`.
     pub failed_dials: Option<Vec<FailedDial>>,
+    /// Up to 64 active alarms.
     pub alarms: Vec<Alarm>,
+    /// The size of its database.
     pub database: Database,
+    /// Its quotas.
     pub quotas: Quotas,
+    /// Its scheduled backups and snapshots.
     pub backup: Backup,
-    /// `None` if the member does not archive.
+    /// The continuous archive; `None` if the member does not archive.
     pub archive: Option<Archive>,
+    /// Its calls of the last 10 minutes, the oldest first.
     pub requests: Vec<Point>,
-    /// Whether [`Report::hide_keys`] was applied.
+    /// Whether everything that names a key is left out: the tables by prefix, the prefixes and rules of
+    /// `quotas`, the ranges of watchers, and the content and error of slow requests.
     pub keys_hidden: bool,
+    /// The live keys below the prefix, and the size of their newest records. Among more than 128 groups, one
+    /// with less than 1% of the bytes can be missed.
     pub keys: Breakdown,
+    /// An estimate of the last minute's puts and deletes, through any member.
     pub writes: Breakdown,
-    /// The Range and RangeStream calls of this member. Its bytes are those of the responses.
+    /// An estimate of this member's successful Range and RangeStream calls of the last minute, by the bytes
+    /// of their responses. A range counts for the prefix that all of its keys share.
     #[serde(default)]
     pub reads: Breakdown,
     /// The time that `writes` and `reads` cover.
     pub writes_seconds: u64,
+    /// Its watchers.
     pub watchers: Watchers,
+    /// Its slow requests.
     pub slow_requests: SlowRequests,
-    /// `None` with `--fairness=false`.
+    /// Its heaviest clients; `None` with `--fairness=false`.
     pub clients: Option<Clients>,
 }
 
@@ -123,6 +157,7 @@ impl Report {
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Problem {
+    /// `fault` or `advice`.
     #[serde(default)]
     pub severity: Severity,
     /// Whether it is a fault because of which clients are refused, or a member is failing.
@@ -182,39 +217,51 @@ pub struct ProblemParts {
 /// A member, as the reporting one sees it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Member {
+    /// Its id.
     pub id: String,
+    /// Its name; empty if it has never started.
     pub name: String,
     /// `leader`, `follower`, `learner`, `replica` or `joining`. A replica without a recent health report
     /// counts as a learner.
     pub role: String,
+    /// Whether the reporting member is connected to it.
     pub is_connected: bool,
     /// Why the reporting member is not connected to it.
     pub dial_error: Option<String>,
+    /// Its release of Kelson.
     pub version: Option<String>,
+    /// The index of the newest log entry that it has applied.
     pub applied_index: Option<u64>,
+    /// The number of log entries that it is behind.
     pub lag_entries: Option<u64>,
-    /// Age of the report that the three fields above come from.
+    /// The age of the report that `version`, `applied_index` and `lag_entries` come from.
     pub report_age_seconds: Option<u64>,
+    /// Up to 4 of its client URLs.
     pub client_urls: Vec<String>,
+    /// Up to 4 of its peer URLs.
     pub peer_urls: Vec<String>,
-    /// The median of its recent WAL fsyncs. This and the fields below are `None` without a recent health
-    /// report.
+    /// The median of its last 9 WAL fsyncs, which does not change without writes. Like the other figures of
+    /// its disk, it is `None` without a recent health report.
     pub fsync_us: Option<u64>,
+    /// Its WAL or database, if that makes no progress.
     pub stall: Option<Stall>,
-    /// Of the fuller of its data and WAL file systems.
+    /// The free space on the fuller of its data and WAL file systems.
     pub disk_free_bytes: Option<u64>,
+    /// The size of that file system.
     pub disk_total_bytes: Option<u64>,
-    /// From the reporting member.
+    /// The round-trip time from the reporting member.
     pub round_trip_us: Option<u64>,
     /// How far its wall clock is at least ahead of the reporting member's, or behind it if negative.
     pub clock_offset_ms: Option<i64>,
     /// The earliest expiry among its certificates and CAs.
     pub certificate_expiry_ms: Option<u64>,
-    /// Whether it has just stepped down because large messages between it and a quorum were lost.
+    /// Whether it has stepped down because large messages between it and a quorum were lost. That lasts for
+    /// 30 s, or until large packets pass.
     pub cannot_send_entries: bool,
     /// The ids of the members whose links have just delayed its entries.
     pub narrow_links: Vec<String>,
-    /// The ids of the members that its forwarded writes have just failed to reach.
+    /// The ids of the members that its forwarded writes have failed to reach on two connections in a row. An
+    /// id stays until a connection has worked for 3 s.
     pub cannot_forward_to: Vec<String>,
     /// Its `--leader-priority`.
     pub leader_priority: u8,
@@ -250,13 +297,16 @@ impl Member {
 pub struct Stall {
     /// `wal` or `database`.
     pub part: String,
+    /// The time since its last progress.
     pub seconds: u64,
 }
 
 /// Two members of which the first can dial the second, but not the reverse.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Link {
+    /// The member whose dials work.
     pub from_id: String,
+    /// The member whose dials fail.
     pub to_id: String,
 }
 
@@ -265,18 +315,27 @@ pub struct Link {
 pub struct FailedDial {
     /// The member that is listed with the URL.
     pub member_id: String,
+    /// The peer URL.
     pub url: String,
+    /// Why the dial failed.
     pub error: String,
 }
 
 /// An election that the reporting member has seen.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Election {
+    /// When the reporting member learned of the new leader.
     pub time_ms: u64,
+    /// The new leader's term.
     pub term: u64,
+    /// The new leader.
     pub leader_id: String,
+    /// The last leader that the reporting member had seen.
     pub former_leader_id: Option<String>,
-    /// A stable label.
+    /// Why the winner campaigned: `startup` (it had seen no leader), `connection_lost` (as when the leader's
+    /// process dies), `leader_silent`, `requested` (by an operator), `shutdown` or `removal` (of the leader),
+    /// `disk_stalled` or `disk_slow` (the leader's), `partial_partition` (the winner had more links),
+    /// `priority`, or `unknown` (the winner failed before it reported one).
     pub reason: String,
     /// The reason as a phrase.
     pub text: String,
@@ -287,16 +346,18 @@ pub struct Election {
 pub struct Certificate {
     /// The flag that names the file or generates it, without its dashes.
     pub flag: String,
+    /// The certificate's subject.
     pub subject: String,
+    /// When it expires.
     pub expiry_ms: u64,
-    /// The SHA-256 of each certificate that the member has loaded from that file.
+    /// The SHA-256 of up to 200 certificates that the member has loaded from that file.
     pub fingerprints: Vec<String>,
 }
 
 /// The certificates of the clients that are connected to the reporting member, or were within a day.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct ClientCertificates {
-    /// The earliest expiry first, and the short-lived ones last.
+    /// Up to 256, the earliest expiry first, and the short-lived ones last.
     pub entries: Vec<ClientCertificate>,
     /// Whether the table has had room for all of them.
     pub is_complete: bool,
@@ -305,15 +366,19 @@ pub struct ClientCertificates {
 /// One certificate of the clients at one address.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct ClientCertificate {
+    /// The certificate's common name.
     pub common_name: String,
-    /// `None` on a Unix socket.
+    /// The client's IP address; `None` on a Unix socket.
     pub address: Option<String>,
+    /// When the certificate expires.
     pub expiry_ms: u64,
     /// Whether it was issued for 100 days or less.
     pub is_short_lived: bool,
+    /// The name of its issuer.
     pub issuer: String,
     /// Its authority key identifier, in hexadecimal.
     pub issuer_key_id: Option<String>,
+    /// The number of open connections with it.
     pub open_connections: u64,
     /// The time since its newest connection began.
     pub connection_age_ms: u64,
@@ -322,30 +387,41 @@ pub struct ClientCertificate {
 /// A URL on which the reporting member accepts clients or peers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Listener {
+    /// The URL.
     pub url: String,
+    /// Whether it accepts peers, and not clients.
     pub is_for_peers: bool,
     /// Whether it is a loopback address or a Unix socket.
     pub is_local: bool,
+    /// Whether it uses TLS.
     pub has_tls: bool,
+    /// Whether the other side must present a certificate.
     pub requires_certificate: bool,
 }
 
 /// An active alarm.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Alarm {
+    /// The member for which it was raised.
     pub member_id: String,
+    /// `NOSPACE` or `CORRUPT`.
     pub alarm: String,
 }
 
 /// The size of the reporting member's database.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Database {
+    /// The size of the data before compression, which counts towards the quota.
     pub in_use_bytes: u64,
+    /// The larger of `in_use_bytes` and the space that the file takes.
     pub allocated_bytes: u64,
+    /// The quota; `None` if it is disabled.
     pub quota_bytes: Option<u64>,
+    /// The space that the database takes on the disk.
     pub disk_bytes: u64,
     /// The id of the key that encrypts new data.
     pub encryption_key: Option<String>,
+    /// Whether the data is being converted to another compression or key.
     pub is_converting: bool,
     /// The prefix or key with the most bytes of live keys; `None` if keys are hidden.
     #[serde(default)]
@@ -355,15 +431,17 @@ pub struct Database {
 /// What keeps the reporting member's database below its quota.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Quotas {
+    /// `--compact-near-quota`.
     pub compacts_near_quota: bool,
-    /// The time since the member last compacted for that reason.
+    /// The time since the member last compacted because space was short.
     pub compaction_age_seconds: Option<u64>,
     /// Whether the store has keys that only kube-apiserver writes.
     pub is_used_by_kubernetes: bool,
     /// `--quota-prefix-bytes`; `None` if keys are hidden.
     pub prefix_rules: Option<String>,
-    /// The fullest first.
+    /// The 20 fullest prefixes with a limit, the fullest first.
     pub prefixes: Vec<PrefixQuota>,
+    /// The rules that cannot work.
     pub flawed_rules: Vec<FlawedRule>,
 }
 
@@ -381,34 +459,46 @@ pub struct FlawedRule {
 pub struct PrefixQuota {
     /// The rule's position in the flag, from 1.
     pub rule: usize,
-    /// `None` if keys are hidden.
+    /// The prefix; `None` if keys are hidden.
     pub prefix: Option<String>,
+    /// The size of its live keys.
     pub bytes: u64,
+    /// Its limit.
     pub limit_bytes: u64,
-    /// Whether it refuses new keys.
+    /// Whether it has reached its limit, or lacks room for a write that it refused in the last 5 minutes.
     pub is_full: bool,
 }
 
 /// The reporting member's backups.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Backup {
+    /// The time between scheduled backups; `None` without a schedule.
     pub interval_seconds: Option<u64>,
+    /// When the newest scheduled backup was saved.
     pub scheduled_time_ms: Option<u64>,
+    /// The number of scheduled backups that have failed.
     pub scheduled_failures: u64,
     /// Whether the member encrypts its data, but not its archive or its scheduled backups.
     #[serde(default)]
     pub is_plaintext: bool,
+    /// The newest snapshot that a client has fetched since the member started.
     pub snapshot: Option<Snapshot>,
 }
 
 /// The continuous archive, as the reporting member knows it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Archive {
+    /// The id of the current timeline.
     pub timeline: Option<String>,
+    /// The newest time that can be restored.
     pub newest_time_ms: Option<u64>,
+    /// The age of that time, or else the time since archiving began.
     pub age_seconds: u64,
+    /// The size of the segments that wait for their upload.
     pub queue_bytes: u64,
+    /// The number of gaps that this member has closed with a base.
     pub gaps: u64,
+    /// The last failure since `newest_time_ms` advanced.
     pub error: Option<String>,
     /// The errors of listings, bases and deletions that keep failing.
     pub upkeep_errors: Vec<String>,
@@ -417,31 +507,47 @@ pub struct Archive {
 /// A snapshot that was sent to a client.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Snapshot {
+    /// When it was complete.
     pub time_ms: u64,
+    /// Its revision.
     pub revision: u64,
+    /// Its size.
     pub bytes: u64,
 }
 
 /// The requests of one sampling interval. Rates are per second.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Point {
+    /// When the interval ended.
     pub time_ms: u64,
+    /// The rate of Range and RangeStream calls.
     pub reads: f64,
+    /// The rate of Put, DeleteRange and Txn calls.
     pub writes: f64,
+    /// The rate of all other calls.
     pub others: f64,
+    /// The rate of calls that failed or were cancelled.
     pub failures: f64,
+    /// The median latency of reads. A latency ends when the response begins, and is accurate to 13%.
     pub read_p50_us: Option<u64>,
+    /// The 99th percentile of the latency of reads.
     pub read_p99_us: Option<u64>,
+    /// The median latency of writes.
     pub write_p50_us: Option<u64>,
+    /// The 99th percentile of the latency of writes.
     pub write_p99_us: Option<u64>,
 }
 
-/// The keys or the writes of a prefix, with its largest parts.
+/// The keys, the writes or the reads of a prefix, with its largest parts.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Breakdown {
+    /// The prefix.
     pub prefix: String,
+    /// The number of its keys, writes or reads.
     pub count: u64,
+    /// Their size.
     pub bytes: u64,
+    /// Its largest parts. A part with 90% of the total may be replaced by its own parts.
     pub rows: Vec<Row>,
     /// The part of `count` that is in no row.
     pub other_count: u64,
@@ -452,91 +558,131 @@ pub struct Breakdown {
 /// A longer prefix, or a single key.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Row {
+    /// The prefix or the key.
     pub name: String,
+    /// Whether `name` is a prefix.
     pub is_prefix: bool,
+    /// The number of its keys, writes or reads.
     pub count: u64,
+    /// Their size.
     pub bytes: u64,
 }
 
 /// The reporting member's watchers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Watchers {
+    /// The number of watchers.
     pub total: u64,
+    /// The number of those that are catching up on history.
     pub slow: u64,
+    /// The 10 that are furthest behind.
     pub slowest: Vec<Watcher>,
 }
 
 /// An unsynced watcher.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Watcher {
+    /// The client's address; `None` on a Unix socket.
     pub remote: Option<String>,
+    /// The user whose permissions it has.
     pub user: Option<String>,
+    /// The keys that it watches.
     pub range: String,
+    /// The number of revisions that it has yet to catch up on.
     pub revisions_behind: u64,
+    /// Whether its client does not read fast enough.
     pub is_blocked: bool,
 }
 
 /// The reporting member's clients. The counts are those of all clients since it started.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Clients {
+    /// How often a request has waited in a queue.
     pub waits: u64,
+    /// The number of requests that were refused because of overload.
     pub refusals: u64,
+    /// The 10 clients with the highest load.
     pub heaviest: Vec<Client>,
 }
 
-/// The JSON form of [`crate::rpc::fairness::ClientLoad`].
+/// One of the heaviest clients.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Client {
+    /// A number that identifies the client within this process.
     pub number: u64,
+    /// Its user, or the common name of its certificate. A stream counts for the user that opened it.
     pub user: Option<String>,
+    /// The address of its newest connection.
     pub remote: Option<String>,
+    /// The bytes of its writes and responses per second, over the last 30 to 60 s.
     pub load_bytes_per_second: u64,
+    /// How often its requests have waited in a queue.
     pub waits: u64,
+    /// For how long they have waited in total.
     pub waited_us: u64,
+    /// The number of its requests that were refused because of overload.
     pub refusals: u64,
+    /// The number of its connections that were closed for not reading their responses.
     pub closed_connections: u64,
 }
 
 /// The reporting member's slow requests.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct SlowRequests {
+    /// `--warning-unary-request-duration`.
     pub threshold_us: u64,
+    /// The number of slower requests since the member started.
     pub total: u64,
+    /// The last 20, the newest first. Lock and Campaign are left out, because they wait by design.
     pub recent: Vec<SlowRequest>,
 }
 
-/// The JSON form of [`crate::api::activity::SlowRequest`].
+/// A request that took longer than the threshold.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct SlowRequest {
+    /// When it ended.
     pub time_ms: u64,
+    /// The time until its response began.
     pub took_us: u64,
+    /// Its gRPC path.
     pub rpc: String,
+    /// The client's address; `None` on a Unix socket.
     pub remote: Option<String>,
+    /// The verified user.
     pub user: Option<String>,
+    /// The common name of the client's certificate.
     pub common_name: Option<String>,
+    /// The keys and ranges that it names, with their options. Keys are cut after 256 bytes.
     pub content: String,
+    /// The size of the request; `None` if it may hold a password.
     pub request_bytes: Option<u64>,
+    /// The size of the response; `None` for a stream or a failure.
     pub response_bytes: Option<u64>,
+    /// Why it failed.
     pub error: Option<String>,
 }
 
 /// The body of a login. It has no `Debug`, so that the password cannot reach a log.
 #[derive(Deserialize, Serialize)]
 pub struct Login {
+    /// The user.
     pub name: String,
+    /// The user's password.
     pub password: String,
 }
 
 /// The response to a login. It has no `Debug`, so that the token cannot reach a log.
 #[derive(Deserialize, Serialize)]
 pub struct Session {
-    /// `None` while auth is disabled.
+    /// The value for the header `Authorization`; `None` while auth is disabled.
     pub token: Option<String>,
 }
 
-/// The response to a request that failed.
+/// The response to a request that failed. The status 503 of a member that does not serve yet also has
+/// `reason`, `remedy` and `link`.
 #[derive(Deserialize, Serialize)]
 pub struct Failure {
+    /// What went wrong.
     pub error: String,
 }
 
