@@ -31,7 +31,7 @@
 //!
 //! # Entry points
 //!
-//! `docs/internals/storage-design.md` explains how these work together.
+//! `ARCHITECTURE.md` explains how these work together.
 //!
 //! * [`command::codec`] encodes a batch of proposals as one Raft entry, and [`wal::Wal`] makes it durable.
 //! * [`store::Store::apply_batch`] runs the commands of a committed entry in memory.
@@ -45,7 +45,7 @@
 //! An [`error::Rejected`] is a deterministic result that every member computes and the client receives. An
 //! [`error::Fault`] is a local I/O error or corruption, after which the member must stop.
 //!
-//! `docs/internals/file-format.md` specifies the files.
+//! `docs/internals/formats.md` specifies the files.
 
 #![warn(unreachable_pub)]
 

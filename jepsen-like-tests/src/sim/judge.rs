@@ -7,8 +7,8 @@ use crate::check::coverage::Tally;
 use crate::check::{Evidence, Limits, Verdict, cycle, durability, lease, order, watch, wgl};
 use crate::history::History;
 
-/// Longest time between two checkpoints of a lease that the leader has not renewed. Source:
-/// `docs/internals/settings.md`.
+/// Longest time between two checkpoints of a lease that the leader has not renewed. Source: `STEP_MIN` of the
+/// member's lease expiry.
 const CHECKPOINT_STEP: Duration = Duration::from_secs(5);
 
 /// Asks the checkers about a run: what was found, by the first of them that found something (undecided

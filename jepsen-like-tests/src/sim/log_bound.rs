@@ -1,4 +1,4 @@
-//! [`LogBound`]: no member may keep a log above the bound that `docs/internals/settings.md` promises for
+//! [`LogBound`]: no member may keep a log above the bound that `kelson_raft`'s purge task derives from
 //! `--max-wals`.
 //!
 //! A log exceeds the bound for a while until the next checkpoint, and during a snapshot transfer. So the

@@ -53,6 +53,27 @@
 //! `node/gossip.rs` repeats the exchange every second. That keeps the progress current, and carries sightings
 //! to members that have never been connected to each other.
 //!
+//! Only the progress reveals a copy that was taken while its member ran. The leader notices the loss of any
+//! entry that the member has acknowledged to it. The other members know only the progress that they have
+//! saved, which can be some seconds old.
+//!
+//! # The six mechanisms
+//!
+//! Each of them catches an accident that the other five let through.
+//!
+//! * **The cluster id,** a hash of the initial members and the token: a new, empty member has a peer URL that
+//!   leads to an unrelated cluster, and neither side has a record of the other.
+//! * **Incarnations and sightings:** one member returns on an older copy of its own disk. All of its ids are
+//!   right, but it has forgotten votes and entries.
+//! * **The history id:** a cluster is restored under its old ids, and a forgotten member of the former
+//!   cluster still runs or returns.
+//! * **The term that a restored member skips to:** the member with the newest copy starts last. It has no
+//!   history id yet, and could win an election against writes that were acknowledged after the restore.
+//! * **The `--restored` token:** all members return on copies of different ages. Without the operator's word,
+//!   the older copies look like accidents, and wait.
+//! * **The hashes at the boundaries of the archive's segments:** a member on an older disk would continue an
+//!   archive that a newer history has written. The archive is not a peer, so no other check covers it.
+//!
 //! # When a member may take part in Raft
 //!
 //! * A member that starts empty, or was restored, waits until it is *admitted*: until it forms a quorum with
@@ -62,8 +83,8 @@
 //!   calls that *hearing* them. The wait lets a member with outdated records learn that a quorum has
 //!   continued without it, before it can depose that quorum's leader.
 //!
-//! `restore.rs` covers the restore of all members from copies. `docs/internals/lost-disks.md` compares all
-//! mechanisms, and `docs/operations.md` lists the losses that no peer can detect.
+//! `restore.rs` covers the restore of all members from copies, and `docs/operations.md` lists the losses that
+//! no peer can detect.
 
 mod check;
 mod evidence;

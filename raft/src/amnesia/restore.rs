@@ -18,6 +18,25 @@
 //! position of its own ([`raised_position`]).
 //!
 //! Every kind of recovery also moves to a term above those that clients have seen ([`term_after_recovery`]).
+//!
+//! A data directory acts on each `--restored` token only once, so a restart with the flag is harmless. If a
+//! quorum is running that was not restored with the token, as in a rolling update, the member only records
+//! the token. At feature level 1 no term is skipped, because a restore cannot be told from an upgrade.
+//!
+//! # Example: a forgotten member
+//!
+//! An operator puts disk snapshots back on members 1 and 2, and starts them with `--restored=today`. Member 3
+//! is forgotten, and keeps running on its newer data.
+//!
+//! 1. The token is new to both directories, so they discard their sightings. The newer copy would otherwise
+//!    refuse the older one.
+//! 2. Both skip to an unused term. Every entry that they write is now newer than any entry of member 3.
+//! 3. The sightings of member 3 contradict them. But member 3 has no quorum, so they close the connection and
+//!    keep running.
+//! 4. They elect a leader, which sets a new history id. Member 3 now meets a quorum of another history that
+//!    lists it, and exits. Its data stays intact.
+//! 5. The archive ends at a boundary that the restored members have never passed, so they begin a new
+//!    timeline, and leave the old one as it is.
 
 use kelson_storage::revision::LogPosition;
 

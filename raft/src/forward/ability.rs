@@ -6,6 +6,10 @@
 //!
 //! Time is counted in *sweeps*, the forwarder's periodic checks of its deadlines, rather than read from a
 //! clock. A pause of this process then counts as one sweep, and does not look like a silent leader.
+//!
+//! A member that is merely busy with a long apply, a flood of requests or a backlog is able to serve. So are
+//! the members of a cluster in which all disks hang: nothing is committed then, but reads work, and so do the
+//! lease renewals that need not clear a checkpoint.
 
 use std::fmt;
 

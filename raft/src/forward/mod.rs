@@ -99,7 +99,8 @@ const PROPOSAL_OVERHEAD_BYTES: usize = 64;
 const ENCODING_GROWTH_MAX: usize = 9;
 
 /// The largest proposal that always fits into a peer's frame, together with the proposals or entries that can
-/// share that frame.
+/// share that frame. An entry can be nine times as large as its request, so a transaction of about a million
+/// operations can exceed this if `--max-request-bytes` is above 6 MiB.
 const SHARED_PROPOSAL_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * BATCH_BYTES_MAX;
 
 /// Returns the size of the largest proposal that a member accepts.

@@ -188,7 +188,8 @@ impl Elections {
     }
 
     /// Returns the number of recent changes of the leader, apart from the first election and those that an
-    /// operator asked for.
+    /// operator asked for. Those for a shutdown or a removal do not count either. No blame is assigned,
+    /// because a cut link has two ends.
     pub(crate) fn recent_changes(&self) -> u32 {
         use ElectionReason::{Removal, Requested, Shutdown};
         let mut state = self.state.lock();

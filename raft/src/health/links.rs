@@ -2,6 +2,9 @@
 //!
 //! Each member dials every other, so a pair has two connections. A leader needs both: it replicates over
 //! those that it dials, and its followers forward over those that they dial.
+//!
+//! A member sends no report while another of its standing connections to that peer is down, so both ends see
+//! that direction as down. It sends a report early when its links, its health or its priority change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

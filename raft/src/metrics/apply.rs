@@ -3,6 +3,9 @@
 //! Time is measured once per entry, because an entry holds many commands, and each command is charged an
 //! equal share. Counts and sums are therefore exact, but the buckets show slow entries rather than a single
 //! slow command.
+//!
+//! The series of changes to auth appear at their first use. `FeatureLevelSet` and `AuthTokenKeySet` are
+//! Kelson's own.
 
 use std::time::Duration;
 

@@ -3,6 +3,8 @@
 //! Only an error ends a connection. A silent one is kept until its replacement has been dialed, because it
 //! may recover while no dial can succeed. The senders use it again from its next byte on, but the dial goes
 //! on until the connection has shown that it works in both directions.
+//!
+//! Each dial resolves the peer's host name again, so a member may return at another address.
 
 use std::convert::Infallible;
 use std::io;

@@ -6,9 +6,9 @@
 //! pipeline never delays a heartbeat. Those for appends, heartbeats, forwarding and reports are standing
 //! connections: `link.rs` lists them, `keeper.rs` holds each open, `session.rs` is its dialing end and
 //! `inbound.rs` its accepting end. `sources.rs` finds a peer whose host name leads to an outdated address.
-//! [`release`] says which releases may meet, and `older_peers.rs` refuses the others.
-//! The RPCs are in `replication/`, `forward/` and `peer_service/`, and
-//! `docs/internals/peer-protocol.md` describes the protocol.
+//! [`release`] says which releases may meet, and `older_peers.rs` refuses the others. The RPCs are in
+//! `replication/`, `forward/` and `peer_service/`, and `docs/internals/formats.md` specifies the frames and
+//! the handshake.
 
 pub(crate) mod bulletin;
 pub(crate) mod connection;

@@ -1,4 +1,8 @@
 //! Refuses the peers whose release is [too old](super::release).
+//!
+//! A refusal carries neither `removed` nor an incarnation report, so it never stops that peer. The member
+//! keeps dialing, and accepts the peer once it has been upgraded. The hello of a member without ids is not
+//! checked, so that an older member that is being forced sees its running peers.
 
 use kelson_proto::peer;
 

@@ -17,6 +17,10 @@
 //! ```
 //!
 //! An address is forgotten, along with that verdict, when the peer's last connection from it closes.
+//!
+//! The incoming connection must have passed the whole handshake. With client certificates that have only host
+//! names, that takes `--peer-skip-client-san-verification`, because the check of those names uses the
+//! outdated cache too. The same holds on etcd.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -4,6 +4,9 @@
 //! A short log saves disk space, but a follower that needs a purged entry must be sent a whole snapshot. So
 //! the log is purged by entry count and by size, more is kept while a follower needs it, and a shortage of
 //! disk space overrides both. Nothing beyond the newest durable checkpoint is ever purged.
+//!
+//! The size is limited by `--max-wals` segments and by the size of the database, whichever is less.
+//! `--max-wals=0` turns both limits off.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -11,6 +11,9 @@
 //!
 //! An entry goes to all followers at once. Sending it to the third member only after the other two have it
 //! raises the latency of a single put by 10%, and delays that member's watchers.
+//!
+//! A voter that is behind receives the log without a rate limit, because a commit may need its
+//! acknowledgement. Where the cluster has no CPU to spare, requests queue until that voter has caught up.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,5 +1,8 @@
 //! The hint in a refused append, from which a leader finds where a follower's log matches its own in one more
 //! round trip.
+//!
+//! The leader continues behind the newest entry that the hint shows to be common, or sends a snapshot if that
+//! is purged. Without a hint it bisects the log, with one round trip for each step.
 
 use kelson_proto::peer::FollowerLog;
 use openraft::raft::ConflictHint;

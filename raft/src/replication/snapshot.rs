@@ -1,5 +1,9 @@
 //! The sending end of a snapshot transfer: streams a durable checkpoint to a follower that needs purged
 //! entries.
+//!
+//! The follower reports its progress every half election timeout, so that a slow installation is not taken
+//! for a dead peer. The leader gives up after three election timeouts without a report. Once another transfer
+//! has begun, the follower waits only that long for the data of the earlier one.
 
 use std::io;
 use std::time::Duration;

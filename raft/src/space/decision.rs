@@ -8,6 +8,14 @@
 //! 4. Puts, on the same condition.
 //!
 //! Each step counts what the earlier steps can release as free, which puts them in that order.
+//!
+//! A compaction waits for a streamed response as long as its client keeps reading. It stops waiting if the
+//! database has grown by a third of the remaining free space, or, above 90% of the quota, by half of the
+//! remaining quota.
+//!
+//! History and puts concern the whole cluster. A voter that is down, needs a snapshot or is far behind still
+//! counts towards the quorum at first, because it may only be restarting. The leader keeps the history if
+//! discarding it would not free enough space to accept puts.
 
 use std::time::Duration;
 

@@ -3,6 +3,10 @@
 //! The pace of writes does not protect a follower that catches up. The leader sends old entries at the speed
 //! of the network, and may have more of them than the follower's disk holds. Their space returns only after a
 //! checkpoint covers them.
+//!
+//! So the entries that are not yet in the database may take only about half of the free space. That
+//! underestimates the space of values below about 100 bytes. A follower still needs space for all the history
+//! that the cluster keeps, so all voters should have volumes of the same size.
 
 use std::collections::VecDeque;
 

@@ -3,7 +3,7 @@
 //!
 //! A [`Timeline`] is replicated state. Apply dates each entry by its leader's clock, and ends a segment at a
 //! [`Boundary`]. A member that archives also encodes each change as a [`Record`], and takes the finished
-//! [`Segment`]s from its [`Feed`]. `docs/internals/archive-format.md` specifies the bytes.
+//! [`Segment`]s from its [`Feed`]. `docs/internals/formats.md` specifies the bytes.
 
 mod feed;
 mod record;

@@ -1,4 +1,7 @@
 //! [`Timeline`]: the replicated state of the archive, and the rules that date entries and end segments.
+//!
+//! The cluster id could not identify a history, because a cluster that starts again on empty directories gets
+//! the same id. So a timeline has a random id. Restores, adoptions and empty directories begin without one.
 
 use bytes::{Buf, BufMut};
 

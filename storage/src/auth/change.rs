@@ -173,6 +173,8 @@ impl Auth {
         Ok(true)
     }
 
+    /// Gives `role` the `permission`. A grant of a range that the role already has replaces its type, whereas
+    /// etcd can list the range twice.
     fn grant(&mut self, role: String, permission: Permission) -> Result<(), Denied> {
         if !permission.is_valid() {
             return Err(Denied::InvalidManagement);

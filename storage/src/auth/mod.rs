@@ -35,6 +35,7 @@ pub const ROOT: &str = "root";
 pub const NAME_BYTES_MAX: usize = 32 * 1024;
 
 /// Largest encoded [`Auth`], in bytes: about 30,000 users with a role each. Every checkpoint rewrites it.
+/// With the archive, each change to auth also encodes all of it.
 pub const STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The auth revision of a new cluster. Source: etcd.

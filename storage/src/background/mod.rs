@@ -13,7 +13,15 @@
 //! | `backoff` | When a conversion that has failed is tried again |
 //!
 //! Writes wait while the storage thread is busy, so no step may take time in proportion to the size of the
-//! database. `docs/internals/storage-design.md` lists the exceptions.
+//! database. The main thread follows the same rule. These costs still grow with the data:
+//!
+//! * Each checkpoint stores redb's allocator state, and hole punching reads it. Both handle a few bits for
+//!   every page of the file.
+//! * The changes of one revision are committed together, so a deletion of a million keys is a single
+//!   transaction. The index file also copies the links of one revision at once.
+//! * A new leader visits every lease on the main thread. A request for all leases, or for all keys of one
+//!   lease, copies them while it holds the state lock.
+//! * A member that installs a snapshot commits nothing until it has rebuilt its index.
 
 mod backoff;
 mod pacing;

@@ -6,7 +6,7 @@ use crate::store::{CheckpointStep, Checkpointer};
 
 /// Time for which no long read must advance before rewrites stop waiting for a compaction, and copy the rows
 /// that the reads need. It is longer than reads are spared during a NOSPACE alarm, and shorter than etcdctl's
-/// timeout of 5 s.
+/// timeout of 5 s. After that time, a rewrite copies those rows too, and they are deleted when the reads end.
 const READ_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How far compaction and hole punching had come after the storage thread's last step.

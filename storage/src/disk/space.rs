@@ -5,7 +5,16 @@
 //! FUSE and network file systems. They have no [`DiskSpace`], so nothing is refused or given up on them in
 //! advance.
 //!
-//! `docs/internals/space.md` describes what happens at each threshold.
+//! | threshold | free space | below it |
+//! |---|---|---|
+//! | pacing | 2 GiB, on a quorum of members | Writes are rate-limited. |
+//! | margin | 25% | The log and readers may keep only a third of the remaining free space. |
+//! | backup margin | 25%, at most 1 GiB | Backups and archives on the member's own volume fail. |
+//! | warning | 10%, from 256 MiB to 10 GiB | The status page reports a problem. |
+//! | rewrite reserve | 10%, at most 256 MiB | A rewrite is abandoned. |
+//! | reserve | 1/16, at most 32 MiB | Puts are refused, and an index file is abandoned. |
+//! | last reserve | a quarter of the reserve | No spare segment is made, and no snapshot is received. |
+//! | start reserve | 256 KiB | A compaction waits, and the index file is deleted. |
 
 use std::io;
 use std::path::Path;

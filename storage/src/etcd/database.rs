@@ -1,5 +1,9 @@
 //! [`Database`]: an etcd snapshot or `member/snap/db`, opened read-only. Everything that it returns has been
 //! validated.
+//!
+//! Only bbolt's meta pages have checksums. So the revisions above the compact revision must have no gap, and
+//! each key's versions must follow each other. Without a snapshot's digest, a corrupt value remains
+//! undetectable.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -17,7 +17,7 @@
 //! | `buckets`, `schema` | The small buckets of a snapshot; bucket names and the encoding of their keys and values |
 //!
 //! A snapshot is a [bbolt](crate::bbolt) file followed by its SHA-256 digest.
-//! `docs/internals/etcd-formats.md` specifies the content.
+//! `docs/internals/formats.md` specifies the content.
 
 mod buckets;
 mod content;

@@ -2,6 +2,8 @@
 //!
 //! Durability needs nothing here: on macOS the standard library's `sync_data` and `sync_all` use
 //! `F_FULLFSYNC` (fcntl(2)).
+//!
+//! No holes are punched, so the database file shrinks only when its end is free or it is rewritten.
 
 use super::Platform;
 

@@ -336,7 +336,8 @@ impl StoreReader {
     }
 
     /// Computes etcd's HashKV at `revision`, or at the current revision if it is 0 or less. It reads the
-    /// whole history, so it must not run on an async runtime's thread.
+    /// whole history, so it must not run on an async runtime's thread. Compactions wait for it. For the
+    /// revision -1, etcd instead returns the hash of no keys.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         Ok(self.hash_kv_while(revision, &|| true)?.expect("the hash is always wanted"))
     }

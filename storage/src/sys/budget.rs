@@ -6,6 +6,9 @@
 //! between a range and a block.
 //!
 //! A read whose budget has run out ends early, with an error or a partial result. This module discards both.
+//!
+//! The test for a cached page is Linux's `RWF_NOWAIT`. On a file system without it, a read within a budget
+//! does wait for the device.
 
 use std::cell::Cell;
 use std::io;

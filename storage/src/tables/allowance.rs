@@ -9,6 +9,10 @@
 //!
 //! Only the file system's free space counts. The database's own free pages do not, because redb may choose a
 //! hole or the end of the file instead. [`Tables::make_room`] turns those pages into free space.
+//!
+//! A compaction frees a page only if it deletes all of its rows, or enough of them to merge it with a
+//! neighbor. Deleting a few rows that are scattered among live ones therefore frees little space until the
+//! next rewrite.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;

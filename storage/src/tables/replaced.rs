@@ -4,7 +4,8 @@
 //! Closing a deleted file frees all its blocks and cached pages in one system call. For gigabytes that takes
 //! seconds, in which the storage thread writes nothing and other I/O on the disk can stall. So the file is
 //! truncated in steps first. A file that another program has open, such as a backup, is only closed. That
-//! program frees it when it has finished.
+//! program frees it when it has finished. The same holds for a file with another hard link, and on a file
+//! system that cannot report who has a file open.
 
 use std::io;
 use std::sync::Arc;

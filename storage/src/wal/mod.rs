@@ -26,7 +26,7 @@
 //! | `newest` | The record that reveals the loss of the newest segment |
 //! | `salvage`, `resync` | What a corrupt log still holds, for offline tools |
 //!
-//! `docs/internals/file-format.md` specifies the format.
+//! `docs/internals/formats.md` specifies the format.
 
 mod active;
 mod allocation;

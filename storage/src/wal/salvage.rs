@@ -5,6 +5,9 @@
 //! next begins with the following intact group, or with the following segment. Only a run that holds or
 //! provably follows the database's own position is used, so no entry is ever applied after a gap or on top of
 //! another leader's.
+//!
+//! If a lost sector hides which entry precedes a run, the run's first entry must be committed, or have the
+//! term of the database's last.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

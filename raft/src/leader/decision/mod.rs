@@ -18,6 +18,11 @@
 //! and leaves the election to the timers of the others. It is the last resort, for when a transfer cannot
 //! work.
 //!
+//! With the default timers, a leader steps down after about 2 s without a quorum, and after about 7 s if
+//! heartbeats pass but entries, snapshots or forwarded writes do not. It transfers the leadership about 3 s
+//! after its WAL has stalled, 6 s after its database has, and 5 s after it has lost its links to a connected
+//! quorum. It does not step down because entries merely arrive slowly.
+//!
 //! # Example: member 1 leads three members
 //!
 //! The election timeout is 1 s.

@@ -2,6 +2,16 @@
 //!
 //! The checks and their order are etcd's (`mayAddMember`, `mayRemoveMember` and
 //! `ValidateConfigurationChange`).
+//!
+//! With `--strict-reconfig-check`, a change is refused in these cases:
+//!
+//! * It adds, promotes or removes a voter, and fewer than a quorum of the resulting voters have ever started.
+//!   One member may always grow to two.
+//! * It adds a member, and fewer voters than the enlarged cluster's quorum are connected, unless the cluster
+//!   has only one voter.
+//! * It removes a running voter, and fewer than a quorum of the remaining voters are connected.
+//!
+//! No setting allows the removal of the last voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

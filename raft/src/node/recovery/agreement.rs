@@ -4,6 +4,18 @@
 //! raises only once a quorum has the same `--new-revision`, which shows that the whole cluster was restored.
 //! The newest copy goes first, because a raise can take long, and the older copies would elect a leader
 //! meanwhile.
+//!
+//! A voter asks the others, and the first of these rules that applies decides:
+//!
+//! 1. If a quorum runs, or a member has continued after the same token, it follows that cluster without a
+//!    raise, as a learner always does.
+//! 2. If a voter has another `--new-revision`, or fewer than a quorum have this one, it waits. The flags may
+//!    be a mistake on this member alone.
+//! 3. If a quorum needs an older copy whose volume has no room for a snapshot, it waits.
+//! 4. If a voter with a newer copy has not raised yet, it waits.
+//! 5. If a newer copy has a later term and no longer log, it follows without a raise, because its own last
+//!    entries were never committed.
+//! 6. Otherwise it raises.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! The former members exit when they learn of it, so a flag that was forgotten must not take effect.
 //! `survey.rs` refuses it while they respond. For the case that they are down, as when a whole cluster
 //! restarts, the file `member/forced` records that the previous start had the flag too.
+//!
+//! The member keeps its id, its peer URLs and the cluster id. It keeps the history id too, unless it was
+//! alone already. A member that is unreachable cannot prevent its removal.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -5,8 +5,9 @@
 //!
 //! Copying a large database would prolong the outage. So [`begin`] saves only what the raise overwrites and
 //! the first rows, in `member/before-raise-REVISION-ROWS.tmp`. [`complete`] adds the other rows while the
-//! member serves, and renames the file to `member/before-raise-REVISION.db`. The compaction waits meanwhile.
-//! Every start continues an unfinished copy, because operators restart a forced member immediately.
+//! member serves, and renames the file to `member/before-raise-REVISION.db`. The compaction waits meanwhile,
+//! even under a NOSPACE alarm. The copy is given up if the volume falls below the margin for backups. Every
+//! start continues an unfinished copy, because operators restart a forced member immediately.
 
 use std::io;
 use std::mem::ManuallyDrop;

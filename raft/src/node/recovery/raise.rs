@@ -10,6 +10,15 @@
 //! 3. The directory is opened again. The log follows the database, as after a snapshot, and so is empty.
 //!
 //! No member can reach the raised state by replaying entries. A member that lacks it gets a snapshot.
+//!
+//! The term after a recovery follows a revision too, so that it never falls under one cluster id:
+//!
+//! * A restore from copies, or a forced start of a single member, uses the revision that it raises to.
+//! * A restore of several members from a snapshot uses the revision at which they start.
+//! * Any other restore of a single voter uses the revision of its clock, or of its snapshot if that is
+//!   higher.
+//! * A forced start that removes members or keeps the revision uses none, and neither does `--keep-revision`
+//!   with copies of several voters.
 
 use std::collections::BTreeMap;
 use std::path::Path;

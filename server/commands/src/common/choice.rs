@@ -2,6 +2,10 @@
 //!
 //! All endpoints are probed concurrently. While one suitable member responds, a command therefore does not
 //! wait for the timeout of a member that is down or frozen.
+//!
+//! A member is suitable if it has a leader. `put-back`, `undo` and `shrink` pass over a learner, unless it is
+//! a replica. If no member has a leader, `snapshot save --allow-stale` uses the first one that responds. It
+//! first waits for every endpoint to respond or time out, because a slow member may have a leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

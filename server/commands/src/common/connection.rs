@@ -1,4 +1,15 @@
 //! etcdctl's flags for reaching a cluster, and the advice for a connection that fails because of them.
+//!
+//! These details differ from etcdctl:
+//!
+//! * A flag may override its variable, and an empty variable counts as unset.
+//! * If `--endpoints` is repeated, the endpoints of the later flag are preferred. A URL's user and path, and
+//!   empty items, are ignored.
+//! * `--endpoints` and `ETCDCTL_ENDPOINTS` override the variable of `--discovery-srv`. With
+//!   `--insecure-discovery=false`, a member's certificate must name both the domain and the member's host.
+//! * Without `--keepalive-time`, only `watch`, `defrag`, `compact` and `endpoint hashkv` send pings.
+//! * `--debug`, `--max-recv-bytes` and `--max-request-bytes` are accepted without effect. So are `--hex`,
+//!   except by the commands for keys and by `member`, and `--write-out`, by a command with only one format.
 
 use std::error::Error;
 use std::io;

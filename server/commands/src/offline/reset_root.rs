@@ -1,5 +1,6 @@
-//! `kelson reset-root-password`: leaves a [`RootReset`] in a stopped member's directory. It changes neither
-//! the log nor the database, because a member whose state differs from its peers' stops.
+//! `kelson reset-root-password`: leaves a [`RootReset`] in a stopped member's directory. The reset also works
+//! for a root user that had no password. It changes neither the log nor the database, because a member whose
+//! state differs from its peers' stops.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! What a run does after its last step: it reverts failed settings in the cluster directory, and runs
 //! `kelson doctor`.
+//!
+//! The doctor's findings do not affect the exit status.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -38,8 +38,8 @@
 //!   succeeds. So if the rules would refuse to continue halfway, the command refuses before it changes
 //!   anything.
 //!
-//! `decide/tests/example.rs` checks this example. `docs/internals/cluster-commands.md` lists the safety
-//! rules.
+//! `decide/tests/example.rs` checks this example. `decide/mod.rs` lists the safety rules, and
+//! `docs/internals/formats.md` the files that the commands keep.
 //!
 //! # Terms
 //!

@@ -1,5 +1,8 @@
 //! What the user must know before agreeing to a plan, beyond its steps: the clients that it locks out, the
 //! differences that it leaves, and the state of the cluster directory.
+//!
+//! A member knows only the clients that have connected since it started, so a plan can miss one that it locks
+//! out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,6 @@
-//! Revokes the peer certificates of former members, which would otherwise keep full access to the data.
+//! Revokes the peer certificates of former members, which would otherwise keep full access to the data. That
+//! includes every other certificate that the record of deployments knows for the same key. Each member has
+//! the list from its start, so a revocation needs no restart.
 //!
 //! Nothing records that a revocation is due. Each run that changes the members or applies the directory looks
 //! through `.removed/`, so it also finishes the work of an interrupted one.

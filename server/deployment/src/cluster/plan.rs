@@ -1,4 +1,6 @@
 //! The texts of a plan and of its steps. No I/O.
+//!
+//! A plan shows only the values of known settings that are not credentials.
 
 use std::collections::BTreeSet;
 

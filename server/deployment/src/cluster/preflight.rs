@@ -1,5 +1,7 @@
 //! Checks a plan before its first step for anything that could make a later step fail, such as a full disk or
 //! a blocked port. Found halfway, the same problem would leave members stopped.
+//!
+//! Before a bootstrap, an addition or a move, the machines connect to each other's peer ports.
 
 use std::path::Path;
 

@@ -1,6 +1,7 @@
 //! [`UnitSettings`]: the settings with which etcd's systemd unit would start, read while etcd is stopped.
 //!
-//! A unit can start etcd in three ways:
+//! A setting that seems wrong stops `leave` only if it is known for certain, and is otherwise a warning. A
+//! unit can start etcd in three ways:
 //!
 //! * Directly. All settings are known.
 //! * Through a wrapper that is simple enough to read, such as `nice etcd`, a script with one command, or the

@@ -4,6 +4,11 @@
 //! The Helm chart runs it around every upgrade. So it succeeds if there is nothing to remove, also while the
 //! cluster is down, because that upgrade may be the repair. There it first waits until the upgrade's rolling
 //! update is safe (`rollout.rs`).
+//!
+//! A host that is to be removed may be about to add itself. So if any listed name resolves, the command also
+//! waits until no listed host has been a member for `--settle`. Without a quorum, there is nothing to remove
+//! only if no listed name exists in DNS, and no responding member lists one. The chart's hook then also
+//! refuses a lower `replicaCount`, unless the surplus pods have no data.
 
 mod pods;
 mod release;

@@ -2,6 +2,8 @@
 //!
 //! An immutability policy keeps the youngest files, and a hold can keep any. Neither may keep the others, and
 //! neither may cost a refused request for each of many thousand files.
+//!
+//! A base that the bucket keeps can outlast its segments, and is then still a usable snapshot.
 
 use std::io;
 

@@ -14,7 +14,11 @@
 //! | `loss` | what an archive proves to a starting member whose data directory is empty or an old copy |
 //! | `s3`, `azure`, `google`, `client` | each provider's client; what they share |
 //!
-//! `docs/internals/archive-format.md` specifies the files and the protocol.
+//! The archive holds applied changes, and not log entries. Replaying entries would need the deduplication
+//! table and every release's rules of apply. Entries also do not name the keys that a range deletion or an
+//! expiry removes, and they carry the key of simple tokens.
+//!
+//! `docs/internals/formats.md` specifies the files.
 
 pub mod azure;
 pub(crate) mod bucket;

@@ -1,4 +1,7 @@
 //! [`ObjectBucket`]: an archive in a bucket or in a directory, through `object_store`.
+//!
+//! An archive's URL cannot contain credentials. A missing directory is created with access for the owner
+//! only. An interrupted download resumes where it stopped.
 
 use std::collections::BTreeSet;
 use std::error::Error;

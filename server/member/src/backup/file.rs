@@ -1,4 +1,7 @@
 //! [`SnapshotFile`]: a snapshot that gets its name only once it is durable and has been read back.
+//!
+//! A member cannot decrypt an encrypted backup, so it only verifies that the file holds the bytes that were
+//! written.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, Write};

@@ -1,4 +1,6 @@
 //! [`Policy`]: maps the configured TLS versions and Go's cipher suite names to those of rustls.
+//!
+//! If `--cipher-suites` leaves no suite of TLS 1.2, only TLS 1.3 is spoken.
 
 use std::sync::Arc;
 

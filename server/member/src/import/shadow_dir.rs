@@ -1,7 +1,7 @@
 //! [`ShadowDir`]: the directory in which `kelson shadow` keeps its copy, and from which an adoption takes it.
 //!
 //! `copy/` is the store, and `state` says whose copy it is. A store without that file is worthless, so
-//! removing the file gives up the copy in one step. `docs/internals/file-format.md` specifies it.
+//! removing the file gives up the copy in one step. `docs/internals/formats.md` specifies it.
 
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt;

@@ -8,6 +8,14 @@
 //! * A checkpoint takes two entries. The first marks the lease, and apply ignores the second for an unmarked
 //!   one. A lease that is granted under the same id after the leader has read the deadline is therefore not
 //!   affected.
+//!
+//! A change of the leader still extends a lease that the leader had not renewed, such as that of a Kubernetes
+//! Event: by the time since its checkpoint, about 2 s, and the time without a leader. A leader that lasts for
+//! less than the time between two checkpoints writes none. A leader writes at most 2,000 checkpoints a
+//! second, so that time grows above 10,000 idle leases. A holder that renews steadily causes no write.
+//!
+//! Unlike in etcd, checkpoints are on by default, and always persisted. A leader with
+//! `--feature-gates=LeaseCheckpoint=false` writes no new ones, but still honors and clears those that exist.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! Logging never waits for I/O. The calling thread formats the line (`line.rs`) and pushes it to a bounded
 //! queue per output (`queue.rs`), which a dedicated thread writes (`output.rs`). When an output stalls or
 //! fails, its lines are dropped and counted, and a line reports their number once it recovers. Every path
-//! that ends the process must call [`flush`] first.
+//! that ends the process must call [`flush`] first. SIGKILL loses the lines that are still queued.
 
 mod line;
 mod output;

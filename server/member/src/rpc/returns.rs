@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Number of logins in a row that are turned away. With the next, the client counts as having no other
-/// member.
+/// member. That fourth attempt still fits into the 2 s that `etcdctl` allows for a login.
 const LOGINS_MAX: u32 = 3;
 
 /// Longest time between two logins that count as in a row. It covers a round of attempts on seven endpoints.

@@ -7,6 +7,10 @@
 //! proof later. A raise is no log entry, and can happen only before consensus starts. So in both cases the
 //! member stops its node, declares its directory restored as `--restored` does, and starts again within the
 //! same process.
+//!
+//! The proof is a higher revision in the member's own timeline, or a segment with changes that ends at a
+//! boundary which the member has not passed. Before the member serves, a higher revision in a later timeline
+//! of the same cluster id counts too.
 
 use std::io;
 use std::sync::Arc;

@@ -2,6 +2,10 @@
 //!
 //! It then serves what a running member serves after it has lost its quorum. The node has replayed the log up
 //! to the saved commit index before this is asked.
+//!
+//! A member serves nothing if it has never joined, if it was restored and has not caught up since, if it is
+//! quarantined, if a reset of the root password is pending, or if its log has a change to auth that may not
+//! be committed.
 
 use std::time::Duration;
 

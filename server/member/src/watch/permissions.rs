@@ -82,6 +82,10 @@ impl StreamState {
     }
 
     /// Checks that the stream's credentials still stand for its user. The error is the cancel reason.
+    ///
+    /// A member that catches up from a snapshot cannot see that a user was deleted and added again in the
+    /// meantime. The watchers of that user's certificate then continue with the new user's permissions. Those
+    /// of a token end, because the password hash differs.
     fn check_credentials(&self, auth: &Auth) -> Result<(), &'static str> {
         match self.actor.as_ref().and_then(|actor| auth.user(&actor.name)) {
             // If a user is deleted and the name is reused at once, the hub may never see the state in

@@ -8,6 +8,8 @@
 //! * Ten times the size in one dimension costs at most about ten times as much.
 //! * A dimension that the request does not touch costs nearly nothing.
 //!
+//! The threads of the WAL and the database, replication and HTTP/2 are not counted.
+//!
 //! `KELSON_SEED` is the first seed, and `KELSON_COST_SEEDS` their number. `--nocapture` prints every cost.
 
 // Steps are counted only with debug assertions.

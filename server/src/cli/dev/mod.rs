@@ -2,6 +2,8 @@
 //!
 //! In a terminal, the user can also stop and start single members. [`terminal`] reads those commands, and
 //! [`console`] carries them out.
+//!
+//! SIGKILL leaves the data directory behind.
 
 mod console;
 mod terminal;

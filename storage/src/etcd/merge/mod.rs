@@ -3,6 +3,9 @@
 //! A record has the results of a command, not the command itself. Nothing is executed again, so the result
 //! does not depend on the current time, and no lease expires during the merge. Each record is checked against
 //! the state, so a missing or repeated record is an error instead of a wrong result.
+//!
+//! The result is compacted at its revision. It keeps that revision's deletions, from which `etcdutl` takes
+//! the revision.
 
 mod spool;
 

@@ -1,5 +1,8 @@
 //! [`Follower`]: reads the committed entries of a WAL that etcd is writing. It takes no lock and writes
 //! nothing.
+//!
+//! It takes an entry once the saved commit index or etcd's applied index has reached it, reads an incomplete
+//! record again, and leaves a segment only after it has seen the next.
 
 use std::collections::VecDeque;
 use std::io;

@@ -7,6 +7,10 @@
 //! ```
 //!
 //! Segments are preallocated, so a header of 0 ends one.
+//!
+//! An invalid last record is a torn write only if it has a sector of zeros, its own length agrees with its
+//! frame, and nothing follows it. etcd is more lenient, and can drop acknowledged entries after a corrupt
+//! one.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,7 +2,8 @@
 //!
 //! Each pass scans the whole range, and keeps the smallest entries that rank after those of the previous
 //! pass, as many as the limits allow. With room for two entries, the values 5, 1, 4, 2, 3 take three passes,
-//! which yield 1, 2, then 3, 4, then 5. A range that fits takes one pass.
+//! which yield 1, 2, then 3, 4, then 5. A range that fits takes one pass, and a sort by value of a range many
+//! times larger is slow.
 //!
 //! Only a sort by value reads records; the other sort targets are in the index. Between passes the sorter
 //! holds only revisions and sizes, and the rank at which the next pass starts.

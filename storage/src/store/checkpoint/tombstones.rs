@@ -13,6 +13,10 @@
 //!
 //! Freeing space never waits for an index file. If the space of the tombstones is needed, they are deleted,
 //! and the index file becomes unusable.
+//!
+//! The space is needed under a NOSPACE alarm, below the disk's reserve, and after an index file could not be
+//! written. It is also needed if the tombstones exceed 1/32 of the rows' bytes, and a caller or a nearly full
+//! disk or quota waits for the compaction. A database that is too small for an index file keeps none.
 
 use super::{Captured, Checkpointer};
 use crate::command::AlarmKind;

@@ -1,7 +1,9 @@
 //! [`CompactionHashes`]: HashKV at each recent compact revision, as it was before that compaction.
 //!
 //! etcd hashes the rows while it compacts them, and answers HashKV at its last ten compact revisions from
-//! memory. Kelson's compaction reads no values, so it spends that scan only on a small database.
+//! memory. Kelson's compaction reads no values, so it spends that scan only on a small database. For a larger
+//! one the hash is computed on request, and so comes with the current compact revision instead of the one of
+//! that time.
 
 use std::collections::VecDeque;
 

@@ -2,7 +2,8 @@
 //!
 //! A member that has fallen behind may send its watchers to this member. If this member has compacted their
 //! revisions meanwhile, they would be canceled, although they were never slow themselves. So a compaction
-//! first copies the events that they may need. It does not have to wait for the lagging member.
+//! first copies the events that they may need. It does not have to wait for the lagging member. The copy is
+//! freed once the peers report that they have applied the compaction, or have been silent for a minute.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

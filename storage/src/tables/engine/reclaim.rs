@@ -14,7 +14,7 @@
 //! checks and punches under the lock that every write takes. A hole reads as zeros, which fail the block's
 //! checksum, and the next write to it fills it.
 //!
-//! `docs/internals/file-format.md` lists what this module assumes of redb.
+//! `docs/internals/formats.md` lists what this module assumes of redb.
 //!
 //! redb uses a buddy allocator for each region of the file. A page of *order* `n` has 2^n blocks, and the
 //! allocator keeps one bitmap, or *set*, of the free pages of each order. In this layout, `3 u8` is a byte

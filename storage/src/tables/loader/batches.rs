@@ -1,4 +1,7 @@
 //! [`BatchLoader`]: writes whole batches into a new database, and closes it with the last one.
+//!
+//! This thread limits the speed at which a new member joins. It spends over a third of its time in the
+//! kernel.
 
 use super::Loading;
 use crate::error::Fault;

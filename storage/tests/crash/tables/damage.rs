@@ -7,7 +7,7 @@ use super::*;
 use crate::crash::{number, seeds};
 
 const SECTOR_BYTES: usize = 512;
-/// Where the engine's header starts and how long it is; see docs/internals/file-format.md.
+/// Where the engine's header starts and how long it is; see docs/internals/formats.md.
 const HEADER_START: usize = 4096;
 const HEADER_BYTES: usize = 320;
 /// The offsets of the header's copy and of the first block, which follows a page of checksums.

@@ -3,6 +3,9 @@
 //! Such a value is [`COMPRESSED`], the algorithm in one byte, a checksum in four, and a body. The body is
 //! the object itself if that did not shrink, and otherwise its length as a varint and a DEFLATE stream.
 //! Source: `pkg/storage/value/compression/format.go` in `k8s.io/apiserver`.
+//!
+//! A value that cannot be inflated counts as unreadable. Only the checks use the result: the commands write
+//! the original, compressed bytes.
 
 use std::borrow::Cow;
 use std::io::Read;

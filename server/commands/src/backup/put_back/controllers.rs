@@ -1,5 +1,8 @@
 //! Finds a kube-controller-manager that runs during a write of several transactions. Between two of them, it
 //! would delete or duplicate the objects whose companions are not back yet.
+//!
+//! A dry run and `--force` skip the check. It does not find operators, or a controller manager that runs
+//! without leader election.
 
 use std::time::Duration;
 

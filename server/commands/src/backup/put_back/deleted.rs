@@ -1,7 +1,8 @@
 //! Finds the objects that `undo` must not delete, because Kubernetes would first clean up after them.
 //!
 //! A deletion of the key bypasses an object's finalizers, and leaves the contents of a namespace or a CRD
-//! behind. `recreated.rs` finds the objects that a deleted one owns.
+//! behind. An object that cannot be read is a hazard too, unless it is a Secret, a ConfigMap or a CRD.
+//! `recreated.rs` finds the objects that a deleted one owns.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,6 @@
-//! The order of the writes. Kubernetes deletes an object whose owner is missing, so owners come first.
+//! The order of the writes. Kubernetes deletes an object whose owner is missing, so owners come first. Keys
+//! are otherwise written in the order of their creation, which alone is not enough, because an object can be
+//! older than its owner. Deletions come last, the newest first.
 
 use std::collections::HashMap;
 

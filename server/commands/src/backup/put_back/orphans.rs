@@ -3,6 +3,9 @@
 //! Such an *orphan* is a hazard if the user has asked for that very object, or if its deletion costs more
 //! than the restored copy. Otherwise it is a warning: a namespace that was applied again always lacks the
 //! owners of its old Pods, and `--skip-existing` must work there.
+//!
+//! In detail, an orphan is a hazard if it was selected with `--exact`, if it would replace a live object, if
+//! it is a custom resource with a finalizer, or if `--prefix` or `--crd` would write nothing but orphans.
 
 use std::collections::HashSet;
 

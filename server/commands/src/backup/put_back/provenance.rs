@@ -3,6 +3,10 @@
 //! The uid of the namespace `kube-system` identifies a cluster: Kubernetes refuses to delete that namespace,
 //! and a restore keeps it. The name of an encryption key identifies nothing, because distributions give every
 //! cluster's key the same one.
+//!
+//! A different uid is a hazard if the command would write an encrypted value, or replace that namespace. The
+//! uid also differs within one cluster if the key of `kube-system` was deleted, and the namespace was created
+//! again.
 
 use kelson_storage::etcd::Merge;
 

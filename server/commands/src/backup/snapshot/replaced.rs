@@ -1,7 +1,9 @@
 //! [`Replaced`]: the data that `kelson snapshot restore --replace` is about to set aside.
 //!
-//! The revision of that data is the only record of what clients have seen. A restore must not start below
-//! it. Otherwise, repeating the command after the cluster has run would drop that cluster's writes.
+//! The revision of that data is the only record of what clients have seen. A restore must not start below it.
+//! Otherwise, repeating the command after the cluster has run would drop that cluster's writes. That protects
+//! a repeat with the same `--new-revision`, but not one whose revision comes from the clock. If the data is
+//! unreadable, as when its key is lost, the restore only warns.
 
 use std::sync::Arc;
 

@@ -2,6 +2,9 @@
 //!
 //! One of the database's two newest commits must be intact. The log adds the entries after it, up to the
 //! first corrupt one, and may be missing.
+//!
+//! A database without its log normally lags 1 to 4 s behind, unless the member was shut down gracefully. The
+//! WAL of another member or of another restore is refused.
 
 use std::io::{BufWriter, Write};
 use std::path::Path;

@@ -5,6 +5,9 @@
 //! clients have seen, including those of an earlier restore from the same file, of which the file knows
 //! nothing. Only a clock that is read once gives both: by the operator for `--new-revision`, or by the
 //! restore of a single member.
+//!
+//! `--bump-revision N --mark-compacted` gives the snapshot's revision plus `N`, as with `etcdutl`. A second
+//! restore of the same snapshot therefore needs a larger `N` to end up above the first.
 
 use kelson_storage::etcd::{Database, Rewrite};
 use kelson_storage::revision::{LONG_REVISION, checked_recovery_revision, clock_revision};

@@ -1,5 +1,9 @@
 //! `kelson check-adoption`: reports what would stop the migration of an etcd member, while etcd serves. It
 //! changes nothing.
+//!
+//! Unlike a shadow, it does not read the keys. It only compares the members' HashKV, and a member that lags
+//! or cannot respond causes a note. Of a configuration file, it reports only the first setting that Kelson
+//! refuses.
 
 mod flags;
 pub mod hashes;

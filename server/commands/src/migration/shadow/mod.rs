@@ -3,6 +3,18 @@
 //! `copy.rs` loads a snapshot, `follow.rs` replays what `log.rs` reads, and `events.rs` and `hashes.rs`
 //! compare. They block on one thread, and call etcd through `client.rs`. The main thread runs the connection,
 //! the signals and `metrics.rs`. `supervise.rs` decides what follows an interruption.
+//!
+//! A shadow tests Kelson's apply and storage, but not its Raft or its reads. Leases and alarms are compared
+//! only through their effect on keys. It calls Status, Snapshot, Watch, HashKV, Range and Authenticate, and
+//! only reads etcd's directory. After its first copy, it needs only half of the initial disk space.
+//!
+//! It takes a new snapshot when it cannot follow the log:
+//!
+//! * etcd has deleted the entries that it needs, has received a snapshot from the leader, or was restored.
+//! * Its own files are corrupt.
+//! * etcd 3.4 has set a password, which its log holds without the hash, or etcd has stored a role in another
+//!   way than Kelson.
+//! * It has guessed wrong about a request that only some releases of etcd permit.
 
 mod client;
 mod copy;

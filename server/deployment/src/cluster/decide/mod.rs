@@ -17,6 +17,32 @@
 //! The rules share `situation.rs`, which relates the machines to the member list, and `quorum.rs`, which says
 //! whether the cluster can do without a member. `preconditions.rs` asserts that the chosen step is safe, and
 //! `undo.rs` lists what a run reverts when it ends. `tests/` runs all of this against a model of machines.
+//!
+//! # Safety rules
+//!
+//! The files above explain the rules for stopping a member, for a bootstrap, for releases and for a recovery.
+//! These hold too:
+//!
+//! * After a successful command, no member that it manages accepts a revoked client or host. So every scope
+//!   includes a revocation list that only adds to the machine's. If the clients' list cannot be deployed, the
+//!   command names the member and exits with 1.
+//! * A machine's file of keys only gains keys, even in a rollback. A machine that cannot read its keys, its
+//!   settings or its `trust.log` takes no part in the run.
+//! * A member's own report overrides files and SSH. `--without` never leaves out a quorum that serves, and
+//!   `unfinished.json` is ignored once a quorum serves without that recovery.
+//! * A failed TLS handshake or a denied request says nothing about a member's health, so no message then
+//!   suggests `recover`.
+//! * No member is removed unless the command line names it, and `replace` spares a member that serves.
+//! * A removed member stays stopped. A drop-in keeps systemd from starting it again, also at a boot and under
+//!   the operator's own unit. A member with `--self-add-instance` may start, so that it can join again.
+//! * A run after a recovery disables a member that does not serve and that the serving cluster does not list,
+//!   and renames its data.
+//! * A repeated `recover` never overrides a quorum. It trusts its recorded survivor only if that member
+//!   reports that it is alone, and it refuses if a quorum of the old cluster has returned.
+//!
+//! The tests interrupt each command at every step, make machines vanish, freeze and lose their disks, and let
+//! two operators with a copy each take turns. The command that the last message recommends must then lead to
+//! a healthy cluster.
 
 mod bootstrap;
 mod delivery;

@@ -3,6 +3,10 @@
 //! Members that are down or unhealthy go first and all at once, because they may need each other for a
 //! quorum. Healthy members follow in a rolling restart: one at a time, the leader last, and each only after
 //! the previous one is healthy again.
+//!
+//! With kubeadm, no member restarts while another node's kube-apiserver may still become ready, which is for
+//! 150 s after that node's member has started. A rollout ends if a kube-apiserver does not come back, unless
+//! it was down before.
 
 use super::situation::{Reachable, Situation, Standing};
 use super::{membership, outcome, quorum};

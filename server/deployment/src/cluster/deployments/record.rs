@@ -1,7 +1,7 @@
 //! [`Record`]: the file in which each machine keeps the values that all members have been given. No I/O.
 //!
-//! `docs/internals/cluster-commands.md` specifies its lines. A line has a hash in place of its value, because
-//! the value may be another member's secret.
+//! `docs/internals/formats.md` specifies its lines. A line has a hash in place of its value, because the
+//! value may be another member's secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 

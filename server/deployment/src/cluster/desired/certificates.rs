@@ -1,4 +1,5 @@
-//! Checks a member's certificates, keys and CA bundles with the code that will load them.
+//! Checks a member's certificates, keys and CA bundles with the code that will load them. It does not check
+//! who has signed a certificate.
 //!
 //! A running member ignores files that it cannot load. So a wrong file would reach all members, and show only
 //! at their next start.

@@ -4,6 +4,14 @@
 //! A difference between the first two needs a delivery, and a difference from the running process needs a
 //! restart. For example, if a run is interrupted after it installed a new `kelson.env`, the next run finds
 //! the files up to date. It still restarts the member, because the process's environment has the old values.
+//!
+//! A member restarts for these reasons:
+//!
+//! * A variable in its environment differs, other than `ETCD_INITIAL_CLUSTER`, its state and its token, and
+//!   `ETCD_RESTORED`.
+//! * It runs another binary than the installed one.
+//! * It reports another data key than the directory's first.
+//! * A file has changed that a setting names and that the member does not reload, such as a key for JWTs.
 
 use super::health::RunningKey;
 use super::ownership::has_own_settings;

@@ -6,6 +6,9 @@
 //!
 //! The machine keeps its own settings for as long as it has its old data, because only those settings say
 //! where that data is, and because `recover` may choose that member as its survivor.
+//!
+//! The member that `recover` forces is not re-created. It keeps its own settings, unless it could not start
+//! with them, and gets only the revocations that it has missed.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,5 +1,17 @@
 //! Locates, starts and stops the member of a static pod for `cluster/remote/static_pod.sh`, which calls
 //! `kelson move-agent pod VERB`.
+//!
+//! `KELSON_STATIC_POD` in a member's `.unit.env` selects that script, so a node that has lost its manifest
+//! never gets a systemd service.
+//!
+//! * To restart a running member, the agent writes the id of the member's start to `.restart`, and sends
+//!   SIGTERM. The member's `KELSON_POD_START` has that id and the variables that it has read.
+//! * To start any other member, it parks the manifests of the member and of kube-apiserver, removes their
+//!   sandboxes, and installs all parked manifests. That avoids the kubelet's back-off.
+//! * To halt a member, it also parks the controller manager and the scheduler.
+//!
+//! A kubelet that has not reached kube-apiserver since its start stops no pod. If the parked pods stay, the
+//! agent therefore restarts the kubelet, and stops them with `crictl`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -7,6 +7,10 @@
 //! `roster.rs` finds the members, `member.rs` merges the files of one, `trust.rs` merges the CAs and the
 //! revocations, `static_pods.rs` completes the settings of kubeadm's nodes, and `workstation.rs` writes
 //! `cluster.env` and the client certificate that the commands use.
+//!
+//! For each subject of `trust.log`, the copy with the most lines wins, unless the directory has a line that
+//! no machine has. If a certificate, a key or a revocation list is damaged on a machine, the directory keeps
+//! its own copy.
 
 mod member;
 mod roster;

@@ -31,7 +31,8 @@ use kelson_member::base::key_text::bounded;
 /// How far the directory is. The members may still lack the files of that stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// Each bundle has the old CA and the new one.
+    /// Each bundle has the old CA and the new one. The servers' certificates are renewed, so that they
+    /// outlast the pause for the applications.
     Bundles,
     /// Peers and clients have keys and certificates from the new CAs.
     Identities,
@@ -40,7 +41,7 @@ pub(crate) enum Stage {
     Applications,
     /// The servers have keys and certificates from the new client CA.
     Servers,
-    /// No bundle has an old CA.
+    /// No bundle has an old CA. The clients' revocation list is empty, and every member restarts.
     Removal,
     Done,
 }

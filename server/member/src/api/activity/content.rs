@@ -1,5 +1,8 @@
 //! Describes a slow request by its keys, options and value sizes. It reads a fixed list of fields, none of
 //! which is a value, a password or a token.
+//!
+//! Of a transaction, the description has only the first entries of each list. etcd's `start time`,
+//! `request count` and `response count` have no counterpart in the log's line.
 
 use bytes::Bytes;
 use kelson_proto::etcdserverpb as pb;

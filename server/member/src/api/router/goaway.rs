@@ -3,8 +3,12 @@
 //! A client with one address for all members reaches another only through a new connection. The GOAWAY makes
 //! it open one for its next calls. The calls and streams that it has begun go on as before.
 //!
-//! Only etcd's Go client gets one. Other libraries can fail or repeat a call after a GOAWAY.
-//! `docs/internals/failover.md` gives the reasons for each wait.
+//! Only etcd's Go client gets one. Other libraries handle a GOAWAY badly: Node's `etcd3` can repeat a write,
+//! grpclib ends its streams, and tonic fails its next call.
+//!
+//! If all of its peers fall silent at once, a member cannot tell whether it is cut off or the quorum is lost.
+//! It sends GOAWAYs until about 6 s into the fault, so a load balancer must wait longer than that before it
+//! drops a member.
 
 use std::sync::Arc;
 use std::time::Duration;

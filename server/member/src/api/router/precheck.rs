@@ -1,6 +1,9 @@
 //! The checks that precede every handler, in etcd's order: capability, learner, client version, leader.
 //!
 //! etcd's capability check cannot fail on a cluster that serves only API v3, so it has no code here.
+//!
+//! The credentials, the quota, the arguments and the size are checked afterwards, in that order. etcd checks
+//! the arguments before the credentials. Watch and keepalive streams are checked before their first message.
 
 use futures::FutureExt;
 use futures::stream::BoxStream;

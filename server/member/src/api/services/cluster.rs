@@ -1,4 +1,16 @@
 //! The Cluster service: the member list and its changes. `kelson_raft::membership` has the rules.
+//!
+//! These details differ from etcd:
+//!
+//! * The id of a new member is random.
+//! * MemberUpdate validates URLs as MemberAdd does. etcd commits a malformed one, and crashes.
+//! * MemberPromote of a voter that has not started fails with `can only promote a learner member`, without
+//!   etcd's `which is in sync with leader`.
+//! * Changes can follow each other without a pause, also through a follower. etcd's leader drops a change
+//!   that arrives before it has applied the previous one, and the call times out.
+//! * Voters that are still catching up do not count against `--max-learners`.
+//!
+//! A read replica is listed as a learner.
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::membership::MemberChange;

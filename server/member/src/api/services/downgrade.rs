@@ -3,6 +3,8 @@
 //!
 //! Enabling it replicates a marker as the cluster version, which holds the feature level where that release
 //! supports it. Clients see the target in place of the marker. The job stays until it is cancelled.
+//!
+//! CANCEL fails without a quorum, where etcd reports success.
 
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;

@@ -1,8 +1,18 @@
 //! [`Failover`]: how a member that is unable to serve sends etcd's Go client to another member.
 //!
 //! That client takes its endpoints in turn, and avoids only one whose connection is broken. But it repeats a
-//! call on its next endpoint after certain errors. `docs/internals/failover.md` describes them, and why each
-//! wait has its length.
+//! call on its next endpoint after certain errors. A member recognizes the client by its user agent and its
+//! `client-api-version` header, and relies on this behavior of `retry.go`, `watch.go` and `lease.go` in
+//! etcd's `client/v3`:
+//!
+//! * The client retries a read after any Unavailable error. It retries a write or a transaction only if the
+//!   error also has the message `there is no connection available`. It never retries RangeStream.
+//! * It makes up to 100 attempts, with pauses of up to about 25 ms. So a member holds each call briefly
+//!   before it turns the call away, or a client with one endpoint would use up its attempts long before its
+//!   deadline. If the member recovers meanwhile, it serves the call at once.
+//! * It reopens a watch stream after an Unavailable error, unless the message is `no leader`.
+//! * It reopens a keepalive stream 500 ms after any error, so a lease of 10 s leaves time for about eight
+//!   streams.
 //!
 //! **A write must never get [`NO_CONNECTION`] once it may have been proposed,** because the client would send
 //! it a second time. So a write is turned away only by [`ServiceContext::hold_write`], before its handler

@@ -137,7 +137,8 @@ fn check_readable(auth: &Auth, actor: Option<&Actor>, keys: &[Bytes]) -> Result<
 }
 
 /// Tells how long a lease has left. An unknown one has -1. Its keys are listed only for a caller who may read
-/// them all.
+/// them all. Unlike in etcd, the keys are sorted, and the time is never negative between a lease's expiry and
+/// its revocation.
 pub async fn time_to_live(
     context: &ServiceContext,
     request: pb::LeaseTimeToLiveRequest,

@@ -1,4 +1,6 @@
 //! gRPC server reflection, so that tools such as `grpcurl` need no `.proto` files. It reveals only the API.
+//!
+//! Its calls are not counted in the metrics.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

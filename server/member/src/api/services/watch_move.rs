@@ -4,6 +4,35 @@
 //! An open stream loses nothing: its watchers get their events once the member has caught up. Resuming them
 //! has risks, so a stream stays if its client has no other member, or if one of its watchers might not resume
 //! exactly.
+//!
+//! In detail, a stream stays in these cases:
+//!
+//! * It requires no leader, and some voter has `--client-failover-all-watches=false`. By default such streams
+//!   move, because the Go client's locks and elections wait on them.
+//! * No other member can serve (`other_members.rs`), or the client keeps coming back to this one.
+//! * A watcher is still reading history, or would resume at a revision that this member has compacted.
+//! * It requires no leader, and another voter could not serve one of its watchers from the event ring. That
+//!   is the case if the watcher asks for `prev_kv`, if it would resume before a voter's last start, or if it
+//!   is more than half of the ring behind.
+//! * A watcher has no start revision, and the revision at which it was created has a matching event, or is no
+//!   longer in the ring. The Go client resumes at that revision, so it would get an event from before the
+//!   watcher's creation.
+//!
+//! # Taking over a watcher
+//!
+//! A watcher that has moved may resume at a compacted revision, because the member that it left could not
+//! know of the compactions during its fault. It also gets progress notifications if it starts at the next
+//! revision, which does not exist yet.
+//!
+//! The protocol does not say whether a watch is new or resumed. A new stream of the Go client counts as
+//! resumed if this member has recently ended one, or if a voter reports that it is unable to serve or has
+//! sent no report for 2 s. In the second case the watcher must start at a revision that the voter has not
+//! compacted. A wrong guess is harmless: the watcher gets correct events instead of `ErrCompacted`, as it
+//! would on a lagging member.
+//!
+//! A watcher can still get `ErrCompacted` if the missed writes exceed the limit of the store's `SavedEvents`,
+//! if it moves more than a minute after the fault began, if this member was restarted during the fault, or if
+//! the other member recovers before the watcher has caught up.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

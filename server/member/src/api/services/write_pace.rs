@@ -7,7 +7,8 @@
 //! disks are full. The rest of its log entry, such as the keys of deletions and the reads of a transaction,
 //! is charged just before the proposal. That part passes even on full disks, because deleting is how a client
 //! frees space, unless it is too large for the space that is left. The same holds for the tombstones of a
-//! range deletion, which the database writes in one commit.
+//! range deletion, which the database writes in one commit. Their size is estimated from the number of keys
+//! and the length of the first one. The keys of a lease that ends are not checked.
 
 use std::time::Duration;
 

@@ -11,7 +11,9 @@
 //! * A *flow* is the requests of one client connection. Requests that the member makes itself have none, and
 //!   never wait.
 //!
-//! `docs/internals/overload.md` gives the size of the window and the order of the queue.
+//! Each member has its own window, so a flood through one member delays a write through another by about one
+//! window. The revocation of a lease costs as much as one operation, however many keys it has. With
+//! `--fairness=false` nothing waits here, and only the node's limit on writes in flight applies.
 
 use bytes::Bytes;
 use kelson_raft::node::Node;

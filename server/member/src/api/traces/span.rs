@@ -1,4 +1,21 @@
 //! [`Span`]: a span of a traced call, or nothing.
+//!
+//! Each call has a span with its method's name and status code, and for a stream that is the status of its
+//! opening. Below it are etcd's spans, and one for each stage in which the call can wait:
+//!
+//! * `queue`: in the fair queue of writes or of long reads. It is long if the member is overloaded.
+//! * `forward`: until the write was last handed to a leader, which can be this member. It is long if there
+//!   was no leader. `sends` above 1 means that the leader changed or a connection broke.
+//! * `commit`: from then until this member begins to apply the write. That covers the network, a quorum's
+//!   fsyncs, and the apply of earlier entries.
+//! * `apply`: from the start of the entry's apply to the outcome. Other writes in the entry count too.
+//! * `read_barrier`: until a linearizable read may begin.
+//! * `long_read`: a read that runs off the runtime because of its length.
+//! * `response_memory`: the wait for the response budget. It is long if clients do not read their responses.
+//!
+//! All spans come from the member that the client called. They hold keys, escaped and cut after 256 bytes,
+//! but never a value, a password, a token or the text of an error. etcd's `watch` covers only a watcher's
+//! admission.
 
 use std::sync::Arc;
 use std::time::SystemTime;

@@ -2,6 +2,10 @@
 //!
 //! Such a service can be reached only from its own machine. A proxy would refuse the request, or return the
 //! identity of the machine that the proxy runs on.
+//!
+//! `IDENTITY_ENDPOINT` or `AZURE_MSI_ENDPOINT` names another service for Azure. For Google Cloud, both
+//! `GCE_METADATA_HOST` and its fallback `GCE_METADATA_IP` must be set. Azure's service returns 404 or 410
+//! during its updates, so those are retried like a 5xx status.
 
 use http::request::Parts;
 use http::{StatusCode, Uri};

@@ -9,6 +9,18 @@
 //! | settings, tokens | `settings.rs` and `credentials.rs` check them | The library panics over a value that cannot be part of a request. |
 //! | a machine's identity | `metadata.rs` finds those requests, which bypass every proxy | The library sends them to the proxy, and does not retry while Azure updates its service. |
 //! | names in a listing | `listing.rs` repairs them | The library fails the whole listing over one foreign name. |
+//!
+//! Only MinIO has been run for real, with the loss and restore of a cluster, wrong credentials and a hung
+//! server. Azure has been run on the emulator Azurite. Amazon S3, Google Cloud, Alibaba OSS and the identity
+//! services have only mocks. These facts were read, and not observed:
+//!
+//! * Google Cloud's XML API takes `Content-MD5`, and is reported to lack `DeleteObjects`.
+//! * Cloudflare R2 takes `us-east-1` for its region `auto`. It is reported to need parts of one size, so all
+//!   parts of an upload but the last have the same size.
+//! * Ceph takes the bucket in the path, and in the host name only once it is configured to.
+//! * Alibaba OSS is reported to refuse a bucket in the path with `SecondLevelDomainForbidden`.
+//! * On Azure, a commit discards the blocks of a concurrent upload of that file, which is then repeated.
+//!   Unfinished blocks expire after a week.
 
 pub(super) mod credentials;
 pub(super) mod exchange;

@@ -1,4 +1,6 @@
 //! [`MacOs`]: the portable behavior, and the kernel's own limit on open files.
+//!
+//! `/metrics` has neither the memory nor the CPU time of the process, and abstract Unix sockets do not exist.
 
 use super::{OPEN_MAX, Platform};
 

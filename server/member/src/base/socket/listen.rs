@@ -1,4 +1,6 @@
 //! [`Listening`]: a bound TCP or Unix socket. An unspecified address accepts both IPv4 and IPv6.
+//!
+//! If the port is already taken for IPv6, a listener on `0.0.0.0` logs a warning and accepts only IPv4.
 
 use std::fmt;
 use std::fs;

@@ -3,6 +3,11 @@
 //! Whatever etcd reads from a file has the same meaning here. What etcd drops silently is logged: unknown
 //! keys, repeated keys and further documents. Durations may also be written as on the command line; a plain
 //! number is in nanoseconds, as in etcd.
+//!
+//! The case of keys does not matter, and the last value of a repeated key counts. A list is equivalent to a
+//! comma-separated value, but the items of `allowed-cn` may contain commas. A null or an empty list selects
+//! the default. `listen-client-urls` may be set without `advertise-client-urls`, which then keeps its
+//! default.
 
 use std::collections::HashMap;
 use std::io::Read;

@@ -13,6 +13,16 @@
 //! | `plain.rs`, `websocket.rs` | the two transports |
 //! | `outbox.rs` | large WebSocket frames, without a copy |
 //! | `failure.rs` | errors as JSON, and their HTTP status codes |
+//!
+//! These details differ from etcd:
+//!
+//! * A later request of a stream that is valid JSON but not a valid message ends the stream. etcd ignores it,
+//!   and all further requests.
+//! * A stream whose first request is invalid JSON gets status 400. etcd sends no response to a watch, and an
+//!   empty one to a keepalive.
+//! * A unary call, `snapshot` and `observe` work over WebSocket, where etcd never responds.
+//! * `Authorization` and `Grpc-Metadata-*` are used on a WebSocket, where etcd drops them.
+//! * HTTP/2 without TLS serves the gateway and the endpoints too, and not only gRPC.
 
 mod call;
 mod failure;

@@ -1,6 +1,8 @@
 //! The gateway over plain HTTP: a POST whose body has the requests, and whose response has the results.
 //!
-//! The response begins with the first result, so that an error before it determines the HTTP status.
+//! The response begins with the first result, so that an error before it determines the HTTP status. If a
+//! call fails after a part of a message has been sent, the response is aborted. An empty body is the empty
+//! message.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -59,7 +59,9 @@ pub enum Check {
     DataCorruption,
     /// A local read works.
     SerializableRead,
-    /// A quorum read works, and the member's disk is not stalled.
+    /// A quorum read works, and the member's disk is not stalled. A stall fails the check even if such a read
+    /// would still succeed. If no quorum is left without a stalled WAL, all members fail it, although the
+    /// leader stays and renews leases.
     LinearizableRead,
     /// The member votes.
     NonLearner,

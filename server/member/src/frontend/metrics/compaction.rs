@@ -1,4 +1,7 @@
 //! Metrics of physical compaction.
+//!
+//! A compaction is paced and blocks no request. So its total duration is longer than in etcd, and a "pause"
+//! is one background transaction.
 
 use kelson_raft::metrics::CompactionMetrics;
 

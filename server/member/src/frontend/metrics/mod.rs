@@ -4,6 +4,11 @@
 //! Each subsystem owns its counters; this module only reads them at a scrape and formats them with [`Text`].
 //! This file writes the families for Raft status, the store, leases, alarms and watches, and each other file
 //! writes one more group. `docs/monitoring.md` is the guide for operators.
+//!
+//! etcd's `promhttp_*`, `etcd_network_server_stream_failures_total` and
+//! `etcd_debugging_mvcc_index_compaction_*` have no counterpart. `etcd_disk_wal_write_duration_seconds` has
+//! one sample for each group commit, which with `O_DIRECT` includes the wait for the device.
+//! `etcd_network_peer_round_trip_time_seconds` has one sample per second.
 
 mod archive;
 mod backup;

@@ -1,4 +1,7 @@
 //! Metrics of read replicas. etcd has none of them.
+//!
+//! A member reports the lag of the learners that it has reached since its start. Only the voters know the lag
+//! of a learner that is cut off.
 
 use kelson_raft::node::Node;
 

@@ -18,7 +18,8 @@ use tokio::sync::watch;
 /// sooner. Source: `goAwayTimeout` of Go's HTTP/2 server.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
-/// Largest part of a response that leaves h2's buffer within [`IDLE_AFTER`] even on a slow link.
+/// Largest part of a response that leaves h2's buffer within [`IDLE_AFTER`] even on a slow link. An idle
+/// connection that has carried a larger one can delay a shutdown by the request timeout.
 const SMALL_PART_BYTES_MAX: usize = 16 * 1024;
 
 /// The plain HTTP requests of one connection.

@@ -12,6 +12,10 @@
 //! The files hold no data, so they are public. No response has CORS headers, whatever `--cors` allows: a
 //! browser presents its client certificate on behalf of any page, so another origin must not be able to read
 //! the result.
+//!
+//! With auth, the report needs the root role, by a token in `Authorization` or by the common name of the
+//! client's certificate, and each request for it adds a line to the audit log. These paths are never served
+//! on `--listen-metrics-urls`.
 
 mod breakdown;
 mod collect;

@@ -1,4 +1,14 @@
 //! [`Conversion`]: builds Kelson's member directory from etcd's, under a temporary name. All calls block.
+//!
+//! The conversion applies every entry after the database's `consistent_index`, also those after the saved
+//! commit index, which can lag behind acknowledged writes. It skips lease checkpoints: whether a member's
+//! database has them depends on its own flags, so the members would arrive at different states. The adoption
+//! is refused if the entries include one of these:
+//!
+//! * a change of the members that the database lacks;
+//! * a password in plain text, which etcd 3.4 logs;
+//! * a transaction or a lease revocation that only some releases of etcd permit;
+//! * a denied request during a NOSPACE alarm of etcd 3.4 or 3.5, which those releases may have executed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

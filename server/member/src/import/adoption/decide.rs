@@ -11,6 +11,11 @@
 //! A running member may be left over from an earlier move, since which etcd has accepted writes. So an
 //! adoption records where each voter's log ended, and a member follows it only if the logs of all waiting
 //! voters still end there.
+//!
+//! If two versions of the keys are equally common, nothing is adopted. A member that cannot replay the
+//! entries that it lacks is not counted. So if two members of three lag that far, the third decides alone,
+//! even if its data is corrupt. etcd 3.4 stores a different hash of the same password on each member, and all
+//! members but one then receive a snapshot.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,8 @@
 //! Takes over the copy that `kelson shadow` has kept, and checks it against the stopped etcd. All calls
 //! block.
+//!
+//! A copy is ignored if it is corrupt, in use, of another member or of another log, or if it differs from
+//! etcd's database. That database is converted instead, as it is after a failed start that has used the copy.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,8 @@
 //! Checks that the snapshot of `kelson leave FILE` continues the member's own data. All calls block.
+//!
+//! A member without a history id compares the snapshot with its own keys. The snapshot must have reached the
+//! member's revision, and must agree with every record up to there. That does not notice two histories that
+//! differ only in their leases or users.
 
 use std::path::Path;
 

@@ -7,6 +7,11 @@
 //!
 //! Kelson's files are kept. Until etcd has logged an entry, the member can be converted again from a newer
 //! snapshot (`left.rs`).
+//!
+//! An interrupted conversion continues, and a finished one prints the same ids again. A member that still has
+//! etcd's files needs no conversion, and one that has logged nothing since its adoption gets etcd's files
+//! back. A member is refused if it runs, has no data or an incomplete log, was removed, has diverged, or is
+//! an old copy.
 
 mod file;
 mod left;

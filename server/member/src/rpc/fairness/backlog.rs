@@ -1,5 +1,12 @@
 //! [`Backlog`]: the one bound on the memory of all requests that a member has not begun to serve, in
 //! whichever queue they wait. Beyond it, the heaviest flow's newest is refused.
+//!
+//! The heaviest flow is the connection with the most bytes, of the client with the most bytes. If the refused
+//! request belongs to a stream, the stream ends. A request counts with its announced length from its first
+//! byte on, so one connection reaches the bound with 1,000 concurrent puts of 1 MB, or with 500 through the
+//! gateway. An incomplete WebSocket message is not counted, but each socket has at most one.
+//!
+//! Time in the backlog does not shorten a write's timeout, which starts again when the write is proposed.
 
 use std::pin::Pin;
 use std::sync::Arc;

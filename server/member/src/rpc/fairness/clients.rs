@@ -1,4 +1,8 @@
 //! [`Clients`]: the identities that use a member, with their recent load, their waits and their refusals.
+//!
+//! A client's *load* is the bytes of its writes and of its responses, including those on streams. Every call
+//! counts as at least 256 bytes, and every long read adds 256 KiB. A certificate identifies a client also
+//! through the gateway.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

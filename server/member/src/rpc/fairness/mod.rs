@@ -11,6 +11,9 @@
 //! | `backlog.rs` | the bound on all requests that are incomplete or wait |
 //!
 //! [`crate::rpc::response_budget`] uses the same flows and queue.
+//!
+//! Short reads and the decompression of gzip requests are served in order of arrival. Watchers that catch up
+//! on history take turns by stream, and not by client. A long read that has begun is not interrupted.
 
 mod backlog;
 mod clients;

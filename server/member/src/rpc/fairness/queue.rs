@@ -11,7 +11,8 @@
 //!
 //! On its own, that makes an expensive request wait until every other lane has been served as much. So the
 //! oldest request goes first once later ones have passed it by three times its cost. No request then waits
-//! for much more than four times the cost that it would in order of arrival.
+//! for much more than four times the cost that it would in order of arrival. In return, a flood can take a
+//! quarter of a member's capacity, however many other clients are busy.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,8 @@
 //! The `grpc-timeout` header, in which a client says for how long it will wait.
+//!
+//! Only the gateway enforces it. A gRPC client resets its stream at the deadline, which cancels the call,
+//! although a write that is already in the log still takes effect. A malformed header of a gRPC call is
+//! ignored, where etcd refuses the call.
 
 use std::time::Duration;
 

@@ -10,6 +10,19 @@
 //!
 //! A request holds no reservation while it waits for one, so waiting cannot deadlock. `pool.rs` shares a pool
 //! fairly among the flows that use it.
+//!
+//! A reservation lasts until the last byte has been written to the socket, or until the client cancels or
+//! disconnects. A streamed response reserves the most that it can hold. The responses of LeaseTimeToLive,
+//! LeaseLeases and an election's Leader are built in memory and counted whole, so a pool can exceed its limit
+//! by one of them.
+//!
+//! Some memory is outside the budget:
+//!
+//! * Watch streams, whose send queues have their own bound.
+//! * An election's Observe, which HTTP/2 flow control limits to 400 KiB and 3 messages.
+//! * The JSON gateway's conversion: about 100 KiB and one value per call, or up to 5 MiB of one message of a
+//!   stream.
+//! * The index nodes that a streamed response keeps alive after later writes have replaced them.
 
 mod pool;
 #[cfg(test)]

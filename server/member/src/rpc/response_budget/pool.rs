@@ -19,7 +19,9 @@ const LIGHT_FRACTION: usize = 16;
 const NEEDED_FRACTION: usize = 4;
 
 /// Time for which a connection may take nothing of its responses while others wait for its memory. It
-/// outlasts the pause of a healthy process or link, such as a migration of its virtual machine.
+/// outlasts the pause of a healthy process or link, such as a migration of its virtual machine. A connection
+/// that reads some of its responses is not closed for leaving others unread. But with a flow-control window
+/// of 16 MiB, a client that reads less than 300 KB/s can look idle.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Stalled connections stay open while they hold less than this fraction of a pool together. The rest of it

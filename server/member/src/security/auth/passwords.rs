@@ -4,7 +4,8 @@
 //! All clients log in at once when their tokens end, so a password that has been verified is recognized by
 //! its MAC. The logins of one user take turns, and one that needs bcrypt keeps its turn until that has ended,
 //! also if it is cancelled. The quick response to a known password therefore allows no faster guessing than
-//! bcrypt does.
+//! bcrypt does. A dump of the member's memory does allow fast guessing, because it has the MACs and their
+//! key.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -23,7 +23,7 @@ const MEASUREMENT_LIFETIME: Duration = Duration::from_secs(5);
 /// Least time between two log lines about one peer.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// The message, which `docs/internals/peer-protocol.md` describes.
+/// The message, which `docs/internals/formats.md` describes.
 #[derive(Message)]
 struct TimeReport {
     #[prost(uint64, tag = "1")]

@@ -1,6 +1,9 @@
 //! Parses and identifies a certificate, and names the key or signature for which it is refused.
 //!
 //! The crypto provider enforces these limits by itself, but reports only a bad signature.
+//!
+//! Keys may be RSA of 2,048 to 8,192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519. Signatures may be RSA
+//! PKCS #1, RSA-PSS or ECDSA with SHA-256, SHA-384 or SHA-512, or Ed25519.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use time::OffsetDateTime;

@@ -4,6 +4,11 @@
 //! A connection outlives the expiry of its certificate. Without this table, that expiry would show only at
 //! the next restart of a member, which locks the client out. The table decides nothing: no connection is
 //! refused, closed or delayed because of it.
+//!
+//! The table is written when a connection begins or ends, and is empty after a restart. Only a client's own
+//! certificate counts, and not its intermediates. An entry without a connection goes once the same name has
+//! connected from the same address with another certificate. The doctor applies that rule across the members,
+//! but a member's gauge cannot, so an alert can outlast the doctor's advice by a day.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

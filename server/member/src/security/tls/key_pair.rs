@@ -1,4 +1,6 @@
 //! [`ReloadedPair`]: a certificate and its key, reloaded when their files change.
+//!
+//! A key file is unencrypted PEM with PKCS #8, PKCS #1 or SEC 1.
 
 use std::fs;
 use std::path::Path;

@@ -2,6 +2,8 @@
 //!
 //! The same bytes spell different names in different types, so a name is never compared before it is decoded.
 //! Source: `parseName` and `parseASN1String` in Go's `crypto/x509`, which also decide what is malformed.
+//!
+//! Of several common names the last one counts, as a user name and for `allowed-cn`.
 
 use x509_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::oid_registry::{OID_X509_COMMON_NAME, Oid};

@@ -1,4 +1,6 @@
 //! [`Rejections`]: logs and counts rejected TLS connections.
+//!
+//! The `common-name` in a line is that of the refused certificate, and so is not verified.
 
 use std::io;
 use std::net::IpAddr;

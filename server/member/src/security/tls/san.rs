@@ -1,5 +1,8 @@
 //! Matches a certificate's subject alternative names with a host name, as Go does, and with the remote
 //! address, as etcd's peer listeners do.
+//!
+//! Metrics listeners check the remote address too, as in etcd. `--peer-skip-client-san-verification` turns
+//! that check off for peers.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,6 @@
 //! Self-signed certificates (`--auto-tls`, `--peer-auto-tls`): encryption without authentication.
+//!
+//! They are stored in `<data-dir>/fixtures`, and are not generated if a key pair is given.
 
 use std::fs;
 use std::io::{self, Write};

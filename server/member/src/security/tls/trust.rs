@@ -1,4 +1,11 @@
 //! [`Trust`]: decides whether a certificate chain is accepted, for incoming and outgoing connections alike.
+//!
+//! As in etcd, a certificate that is itself in the bundle needs no issuer, so one self-signed certificate can
+//! be CA, server, client and peer. An expired copy of a CA does not hide a renewed one. The allowed names of
+//! peers also apply to dialed peers.
+//!
+//! Unlike in etcd, `--peer-crl-file` applies to dialed peers too. Certificate policies are not evaluated, so
+//! an intermediate CA that requires an explicit policy in a critical extension is refused.
 
 use std::cell::Cell;
 use std::iter::once;

@@ -25,12 +25,32 @@
 //! # Other rules
 //!
 //! `facts.rs` has the inputs, this file the rules for a directory with data, and `without_data.rs` those for
-//! an empty one. `tests.rs` enumerates the inputs against the invariants in `docs/internals/startup.md`.
+//! an empty one.
+//!
+//! With `--self-heal`, a member on an old copy of its directory is replaced once a quorum runs. It exits
+//! instead if it has a separate `--wal-dir`, if the copy is corrupt, or if the copy may hold writes that the
+//! cluster lacks.
 //!
 //! Three checks need the member's log, so they run after this decision: `--force-new-cluster` is checked
 //! against the peers' log positions, an adoption of etcd's data against the other voters' logs, and each peer
 //! connection against the records of earlier runs. If the last check stops the member, it leaves a [`Mark`],
 //! which the next decision sees.
+//!
+//! # Invariants
+//!
+//! Tests enumerate the inputs of this decision, and of the verdict on a peer connection, against these:
+//!
+//! 1. A member without data never forces other members out. It never bootstraps a cluster once a file, a peer
+//!    or a backup has shown that its cluster exists.
+//! 2. A member remembers that its cluster exists, also when no peer responds, and when it is started with
+//!    `--force-new-cluster`.
+//! 3. A member renames data, and never deletes it. The only exception is an earlier `member.removed`.
+//! 4. If a peer's records show that a member has lost data, and that member has no quorum, it never votes.
+//!    Only a restore from copies or a forced start ends that.
+//! 5. A member that has a quorum stops only if it meets another quorum, or if it is removed. The exception is
+//!    a cluster that was bootstrapped empty, which may have replaced an older cluster by accident.
+//! 6. Members of different histories never compare their log positions.
+//! 7. Whenever a member waits or exits, it names a remedy, and following the remedies leads to a start.
 
 mod facts;
 #[cfg(test)]

@@ -9,6 +9,20 @@
 //! * It has the cluster replace its former id by a new one (`--self-heal`).
 //! * It adds itself (`--self-add`).
 //! * It waits or exits, with advice for the operator.
+//!
+//! With `--self-heal`, the peers recognize the member by its peer URLs, or else by its name. The member waits
+//! if they have no quorum or still run etcd, if its predecessor is still connected, or if the cluster does
+//! not list it. If no peer has ever responded, it starts as an initial member, but takes no part in Raft
+//! until a quorum has admitted it. A member that `--initial-cluster` does not list only asks those peers, and
+//! never bootstraps.
+//!
+//! With `--self-add`, the member is recognized by its exact peer URLs or its name, and not by address. Its
+//! `--self-add-instance` is recorded once it has reached a quorum. If it is removed before that, it cannot
+//! tell whether the removal was meant for it or for the previous instance, and so it joins once more.
+//!
+//! Two kinds of backup show that the cluster exists: a timeline of the archive with the cluster's id file and
+//! a revision above 1, and a scheduled backup of one of its initial members. A timeline without an id file
+//! proves nothing, because no token could otherwise start a new cluster at that URL.
 
 use std::time::Duration;
 

@@ -3,6 +3,10 @@
 //!
 //! etcd leaves out a target that does not resolve, so that members can found different clusters. Here every
 //! target counts.
+//!
+//! `--discovery-srv-name=blue` selects `_etcd-server-ssl-blue` and `_etcd-server-blue`, and the search list
+//! of `/etc/resolv.conf` applies. With `--initial-cluster-state=existing`, the records name the peers to
+//! join.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Tests of the redb behaviour that [`BlockFile`] and hole punching rely on, run against real redb.
-//! `docs/internals/file-format.md` lists these assumptions.
+//! `docs/internals/formats.md` lists these assumptions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -16,6 +16,11 @@
 //! instead of chosen ones.
 //!
 //! A list of a million keys takes 1.6 s of CPU time with this reader, and 5.8 s through redb.
+//!
+//! A read that must not wait therefore finds only the rows of a durable commit, and those in memory. Right
+//! after a bulk load, gets run on the blocking pool until the next checkpoint, which with 1,000 clients
+//! doubles their p99. The same happens while a compaction deletes rows, because this reader is then often
+//! unavailable.
 
 mod kept;
 mod scan;

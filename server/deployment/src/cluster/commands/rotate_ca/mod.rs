@@ -2,6 +2,10 @@
 //! applications.
 //!
 //! `evidence.rs` asks the members whether the next stage may begin.
+//!
+//! With `--force` after a CA has expired, all stages up to the servers' new certificates are deployed
+//! together, because the command cannot connect to any member. The removal of the old CAs stays separate,
+//! because the command must trust the old server certificates until all are replaced.
 
 mod evidence;
 

@@ -7,6 +7,15 @@
 //! A healthy etcd is not yet a success, because its settings may have changed since the migration. Each
 //! member must serve the converted data, and accept a write. If one does not, Kelson adopts the data again.
 //! That keeps the writes which the other members have accepted meanwhile.
+//!
+//! Kelson also starts again if the conversion fails on a majority of the hosts. Once etcd has started, Kelson
+//! can take over only if every member was converted, because an adoption needs all voters. So if one member
+//! hangs or is unreachable, or if Kelson was not healthy on every host before, a quorum stays on etcd, and
+//! any etcd with other data is stopped. What an empty etcd has accepted from clients meanwhile is not part of
+//! the cluster's data.
+//!
+//! A later run may find an etcd that has keys of its own, next to converted data that was never used. It
+//! names both directories, and leaves the choice to the operator.
 
 use super::{Memory, Next, Step, World};
 use crate::host_migration::protocol::{Log, Server, State};

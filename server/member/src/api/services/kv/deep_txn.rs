@@ -3,6 +3,9 @@
 //!
 //! Up to the depth that Go's decoder accepts, the request is well-formed and has too many operations; beyond
 //! that it is malformed. No input can overflow the stack.
+//!
+//! In a request above 8 KiB, this error precedes those of single operations, such as `key is not provided`.
+//! etcd reports whichever comes first.
 
 use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};

@@ -4,8 +4,7 @@
 //! [`delete_range()`] and [`txn()`] return complete messages of any size to callers in the process.
 //!
 //! `write.rs` proposes the puts, deletes and transactions. `reply.rs` holds a response with its share of the
-//! budget. A large response is laid out by `layout.rs`, read by `windows.rs` and sent by `streamed.rs`;
-//! `docs/internals/overload.md` describes the bounds.
+//! budget. A large response is laid out by `layout.rs`, read by `windows.rs` and sent by `streamed.rs`.
 
 mod compact;
 mod deep_txn;

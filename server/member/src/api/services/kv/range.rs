@@ -6,6 +6,10 @@
 //! The read is then tried on the runtime's thread, which is fastest for the usual small read. If it scans
 //! many keys or needs the disk, it runs on the blocking pool instead, so that it does not delay other
 //! clients. A response that is too large to hold in memory is streamed: it is read while it is sent.
+//!
+//! Keys that tie in a sort stay in key order. etcd's sort is not stable, so above 12 keys it returns ties in
+//! another order. With auth, an inverted range is allowed if the user may read its first key. etcd denies
+//! some of those, depending on the user's other permissions.
 
 use std::sync::Arc;
 

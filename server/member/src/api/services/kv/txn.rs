@@ -1,4 +1,6 @@
 //! Txn: serves a read-only transaction from the local store, and passes any other to `write.rs`.
+//!
+//! With auth, an empty transaction without credentials is refused, although etcd accepts it.
 
 use std::sync::Arc;
 

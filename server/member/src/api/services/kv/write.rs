@@ -6,6 +6,10 @@
 //! All responses share a memory *budget*. That budget can refuse a write only before the write is proposed.
 //! Once the write is applied, its response waits for memory as long as the client does. A failure to produce
 //! the response is reported as Unknown, never with a code that means "not written".
+//!
+//! A write is also refused before it is proposed if its response would exceed gRPC's 2 GiB. After apply, the
+//! response fails if it exceeds that size, if a compaction has stopped waiting for it, or if a snapshot has
+//! replaced the history.
 
 use std::sync::Arc;
 

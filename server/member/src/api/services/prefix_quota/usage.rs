@@ -20,7 +20,8 @@ const REFUSAL_MEMORY: Duration = Duration::from_secs(5 * 60);
 const LOG_EVERY: Duration = Duration::from_secs(1);
 
 /// Number of probes with which all wildcards together look for children that are nearly full. They take some
-/// milliseconds.
+/// milliseconds. They can miss a child at 80% of its limit once all children together hold more than about
+/// 6,000 times the limit, divided by the number of rules.
 const PROBES_MAX: u64 = 8192;
 
 /// A member's quotas by prefix.

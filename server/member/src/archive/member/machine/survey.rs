@@ -4,6 +4,22 @@
 //! A copy of a cluster has its timeline too. So a process writes nothing until a listing has shown that the
 //! timeline's newest segment is of its own history. If it is not, the cluster begins another timeline, and
 //! leaves the files alone.
+//!
+//! The timeline is this history's if no two segments overlap, no revision falls across a gap, no chain ends
+//! at a boundary that contradicts the member's history, and the newest one ends at a boundary that the member
+//! has passed. The index that a seal reports is no proof, because it names neither a history nor an archive.
+//! This has the following effects on copies:
+//!
+//! * A cluster on cloned or older disks finds changes that it has not made, even if it has used another URL
+//!   meanwhile, and begins a timeline of its own.
+//! * If a volume with another history is mounted under a running member, the member begins a timeline within
+//!   a minute. Until then it can add segments to the old one.
+//! * If a clone and its original both write before either sees the other, both begin new timelines within an
+//!   hour. `kelson archive list` gives each branch of the old one a `--timeline` value.
+//!
+//! A base is due if none leads up to the present, after a day or after the retention period, and once the new
+//! segments exceed both 4 GiB and the size of the data. A member prunes only while a base leads up to the
+//! present.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

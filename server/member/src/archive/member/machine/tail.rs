@@ -1,7 +1,9 @@
 //! [`Tail`]: when a member without a leader uploads its open segment.
 //!
 //! Only a quorum can end a segment. If the quorum is lost for good, the last acknowledged changes would
-//! otherwise never reach the archive.
+//! otherwise never reach the archive. A member that shuts down without a leader uploads at once. The open
+//! segment must be complete and have a change. Members that have applied the same records use the same name.
+//! Tails need no feature level, because they change no other file.
 
 use tokio::time::Instant;
 

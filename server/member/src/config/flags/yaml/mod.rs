@@ -1,7 +1,8 @@
 //! YAML 1.1 as etcd reads it, with anchors and merge keys.
 //!
 //! A scalar keeps the text that was written. The setting's type decides whether `no` or `010` is a string, so
-//! no value changes its type unnoticed. Source of the rules: `resolve.go` and `decode.go` of go-yaml v2.
+//! no value changes its type unnoticed. Unlike in etcd, a string such as `name: 007` therefore needs no
+//! quotes. Source of the rules: `resolve.go` and `decode.go` of go-yaml v2.
 
 mod events;
 

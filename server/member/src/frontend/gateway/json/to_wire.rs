@@ -1,8 +1,9 @@
 //! Converts the JSON of a request to protobuf's wire format.
 //!
-//! Fields may have either of their names. Unknown fields and `null` are ignored, and a field or a oneof that
-//! is set twice is an error. An enum's name may be in any case. An unknown name is an error, because ignoring
-//! it would select the enum's first value, and so run a compare with `NOT_EQUALS` as `EQUAL`.
+//! Fields may have either of their names. Bytes may be in URL-safe or unpadded base64, and integers and enums
+//! may be numbers. Unknown fields and `null` are ignored, and a field or a oneof that is set twice is an
+//! error. An enum's name may be in any case. An unknown name is an error, because ignoring it would select
+//! the enum's first value, and so run a compare with `NOT_EQUALS` as `EQUAL`.
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 

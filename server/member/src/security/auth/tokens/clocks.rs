@@ -8,6 +8,18 @@
 //! A member issues tokens by a clock that agrees with its wall clock, and starts one if there is none. An
 //! expiry is therefore also a Unix time. That is how it is read after a restart
 //! of all members has lost the token clocks.
+//!
+//! Time in which a machine is suspended may not count. A wrong wall clock matters only where the members
+//! could not compare their monotonic clocks:
+//!
+//! * If all members have been down at the same time since a token was issued, its lifetime changes by the
+//!   clock's error.
+//! * The same holds for the oldest tokens if the wall clocks jump or drift apart about 30 times within one
+//!   TTL.
+//! * If a member has reached no peer for a minute, since its start or since the issuer's clock jumped, a
+//!   token's lifetime on that member changes by the difference between the two clocks.
+//! * If a token expired more than a minute ago, and no wall clock agrees with its token clock, that clock is
+//!   discarded. A member whose wall clock then jumps back to before the expiry accepts the token again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

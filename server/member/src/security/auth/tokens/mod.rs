@@ -3,6 +3,11 @@
 //!
 //! A token is self-contained, so a login writes nothing to the log, and every member can verify it after any
 //! restart. A JWT expires by the wall clock, and a simple token by one of the token clocks in `clocks.rs`.
+//!
+//! Each use of a simple token extends its life only in this member's memory, so a restart loses those
+//! extensions. A password change ends a user's tokens, and unlike in etcd it ends a JWT for administrative
+//! calls too. A keepalive stream then ends at its next renewal. A snapshot or a range that is already being
+//! sent completes, because it has only data from before the change.
 
 mod clocks;
 mod jwt;

@@ -7,7 +7,8 @@
 //!
 //! The log has no times. A member that replays a removal, or applies it late, learns from its peers how long
 //! ago it happened. The members' TTLs can differ. A member that was serving uses its own, and any other
-//! accepts the key no longer than its peers do.
+//! accepts the key no longer than its peers do. A new or restarted member refuses the old tokens at once if
+//! no peer can report when that time ends, or if it has not replayed the removal from the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
