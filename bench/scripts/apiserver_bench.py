@@ -5,8 +5,11 @@ Each run starts three members with kubeadm's flags and mutual TLS. It ends with 
 restarts, each member is defragmented, and a follower is cut off. The tables have the medians of the runs, and the chart shows
 the first pair. It needs root, ip, unshare, openssl and a quiet machine. A pair takes about 7 minutes on two cores.
 
+kube-apiserver has all three endpoints. The client waits 10 s for a response, and never retries. The timed list asks for a past
+resource version, because kube-apiserver would serve any other list from its cache. Its time is the median of five.
+
 With --simultaneous, both stores get only a fixed rate, at the same time. The ratio of their CPU time then does not depend on
-the machine's varying speed.
+the machine's varying speed. The default rate is lower in this mode, because the comparison needs idle cores.
 """
 
 import argparse

@@ -3,8 +3,7 @@
 //! `load` runs one workload against existing endpoints. The other measuring subcommands start the servers
 //! themselves, to compare two of them or to show how one changes with load, data size and time. Every result
 //! is printed with the settings that produced it, and errors are counted and reported, never dropped.
-//! `kelson-bench help` lists the subcommands; `docs/benchmarking.md` describes the method and the row ids
-//! (`P1`, `P2`, ...).
+//! `kelson-bench help` lists the subcommands; `docs/benchmarking.md` describes the method.
 //!
 //! Each module depends only on modules above it in this table:
 //!

@@ -1,5 +1,14 @@
 """The outage suite: Kelson and etcd meet the same situations, and Kelson must be about as available as etcd.
 
+A seed selects an environment and an event. The environment has 3 or 5 members, round trips of up to 300 ms, up to 3% packet loss, and
+fsyncs of up to 2 s. The event is a fault such as a kill, a pause, a cut link or a lost quorum, and some seeds repeat it. Seeds from 1000
+on mix repeated faults at random. A seed does not fix election timers, or which packets are lost.
+
+Each run has its own network, mount and PID namespaces. Peers' packets pass through TUN devices, where they are delayed and dropped, and
+a seccomp filter delays fsyncs. The same member leads at the start for both servers, and the event hits the same members. The client sends
+a put through each member every 200 ms without waiting for earlier ones, and renews a lease with a TTL of 5 s every second. Write gaps are
+measured through the members that the event does not hit.
+
 Kelson fails a situation if its longest write gap exceeds 1.5 times etcd's plus 1 s in two tries, if it loses a lease that
 etcd keeps or an acknowledged write, if a member exits unasked or does not recover, if one logs that an intact peer has lost
 data, or if `kelson doctor` misses a member with a lasting fault or blames another. Gaps are compared and printed in pairs:

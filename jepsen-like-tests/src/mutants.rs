@@ -5,6 +5,19 @@
 //! tests, which must fail. A mutant that survives shows that a test is missing.
 //!
 //! To add a mutant, guard the bug with `mutant!` and append its name to [`MUTANTS`].
+//!
+//! Some mutants test less than their names suggest:
+//!
+//! * `stale-sectors-accepted` removes only the check of the sector's stamp. The record's checksum and its
+//!   predecessor's remain, so the WAL refuses to open where it should cut its tail.
+//! * Quorum arithmetic is inside openraft, so `minority-commits` only makes an unreachable peer count as up
+//!   to date.
+//! * `lost-entries-unnoticed` removes only the check that notices a member's log going backward.
+//! * `txn-reads-unchecked` affects all members alike, because apply does not know which member it runs on.
+//!
+//! Episodes with real processes miss several mutants of reads, watches and leases, such as
+//! `read-before-first-commit`. Those need interleavings that only the simulation and the smaller tests
+//! arrange.
 
 /// A deliberate bug, with the test that detects it.
 #[derive(Clone, Copy, Debug)]

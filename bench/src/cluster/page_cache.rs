@@ -1,4 +1,6 @@
 //! Removes the files of one member from the page cache, and leaves all other files cached.
+//!
+//! Evicting the pages that etcd has mapped needs Linux 5.10 and `CAP_SYS_NICE`.
 
 use std::fs::File;
 use std::io;

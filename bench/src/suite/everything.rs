@@ -1,5 +1,5 @@
 //! `kelson-bench everything`: runs the comparison, the latency sweep, and the growth suite for both keys and
-//! revisions.
+//! revisions. The long rows that have their own baseline run only on the server under test.
 
 use std::time::Duration;
 

@@ -7,6 +7,9 @@
 //! Grouping the hot functions with lld's `-z keep-text-section-prefix` gains nothing, because lld already
 //! orders the functions by the profile's call graph. Huge pages for the binary's code save about 10% of the
 //! CPU time under a light load, but cost each member 24 MiB of memory.
+//!
+//! Code that the profile does not cover gets slower, so each new kind of request belongs in this load. The
+//! variable `LLVM_PROFDATA` names another `llvm-profdata`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

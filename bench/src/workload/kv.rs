@@ -2,7 +2,8 @@
 //!
 //! In a closed loop, a client sends its next request as soon as it has a response. At a fixed rate, latency
 //! is measured from each request's scheduled time, so a stall is not hidden by the requests that it delayed
-//! (coordinated omission).
+//! (coordinated omission). Above 2,000 requests/s, those that are due within 0.5 ms are sent together, which
+//! adds up to 0.5 ms for any server.
 
 use std::cell::Cell;
 use std::fmt;

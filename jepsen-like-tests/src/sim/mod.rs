@@ -12,6 +12,9 @@
 //!
 //! Outside of it: HTTP/2 and TLS, the server's side of joining, corruption of what a disk holds. Other suites
 //! have those. A clock of another rate is one of election and heartbeat timers only.
+//!
+//! A seed also fails if a member reports that an intact peer has lost data. The archive and small disks have
+//! simulations of their own, in `archive` and `space`.
 
 // rustdoc does not get the compiler's flags.
 #[cfg(not(any(tokio_unstable, doc, doctest)))]

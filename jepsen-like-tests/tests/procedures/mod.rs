@@ -4,6 +4,9 @@
 //! with the slips that operators make. Every member must then serve correctly, which the history checkers
 //! decide, or exit with a message that says why.
 //!
+//! Where a procedure loses writes by design, the test checks that the cluster kept at least what the manual
+//! promises, and removes the later calls from the history.
+//!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | `KELSON_SEED` | the first seed | 1 |

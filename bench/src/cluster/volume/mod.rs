@@ -12,6 +12,14 @@
 //! FUSE file safely: if the benchmark were killed while another of its threads waited for the volume, that
 //! wait would never end. The process removes the volume when its standard input closes, so it also does that
 //! after the benchmark was killed. All mounts are in a private mount namespace, which [`isolate`] creates.
+//!
+//! The device has a queue of 64 requests of at most 256 KiB, no I/O scheduler, no discard and no volatile
+//! cache. Its size is twice the member's quota. Its counts are taken after the kernel has merged adjacent
+//! requests, and include the file system's journal and metadata.
+//!
+//! Logs, certificates, saved snapshots and archives are not on a volume, and the calibration measures the
+//! disk of `--dir`. The emulation shares the cores with the members, but its time counts neither as theirs
+//! nor as the generator's.
 
 mod admission;
 mod loop_device;

@@ -1,5 +1,13 @@
 //! Measures one row on a running cluster: preloads its data, runs the workload, and records latency,
 //! throughput and resource usage.
+//!
+//! The p99 during a compaction is that of the median second of the compaction's minute, because the p99 of
+//! the whole minute would only show the disk's longest stall. Its baseline is the median second of 15 s
+//! before and 15 s after. A probe fsyncs a small file 200 times a second in all three periods, so that slow
+//! puts can be compared with slow fsyncs.
+//!
+//! The shares of the threads come from each thread's CPU time in `/proc`. The consensus thread is the main
+//! thread.
 
 use std::time::Duration;
 

@@ -1,5 +1,28 @@
 //! The rows of a comparison: each one's name, workload, connections and preloaded data. `--rows` selects rows
 //! by the leading words of their names, such as the id `P1`.
+//!
+//! Values are 256 random bytes and puts go to 1 million keys, unless a row says otherwise. Nothing
+//! compresses, except with etcd's own tool, which repeats one value. Some rows, such as mixed loads and lease
+//! expiry, have no id.
+//!
+//! * P1, P2: puts of 1,000 and of 64 clients.
+//! * P3: one put at a time, to the leader and to a follower.
+//! * P4: puts at half of etcd's throughput in P1.
+//! * P5: linearizable and serializable gets of 1,000 clients.
+//! * P6: 2,000 linearizable gets/s during saturating puts.
+//! * P7: 64 clients with transactions of 10 puts, STM, lease keepalives, or puts of 16 KiB.
+//! * P8, P11, P12: `limit=1` and counts, restarts, and resident memory. `growth` measures these.
+//! * P9: a list of 1 million keys, in one response, by RangeStream, and in pages of 10,000.
+//! * P10: puts during a compaction of 2 million revisions.
+//! * P13: puts with 10,000 watchers; 100,000 idle watchers; events while one watcher is 500,000 revisions
+//!   behind.
+//! * P14: the write outage after `kill -9` of the leader.
+//! * P15: Kubernetes' node lease renewals of 800 bytes, for 5,000 to 100,000 nodes.
+//! * P16, P19: an idle cluster, and an empty member.
+//! * P17: linearizable gets and puts of 2 KiB over mutual TLS, with 1,000 clients and 4 workers.
+//! * P18: an ordinary day, which is 500 puts/s of 2 KiB over 20,000 keys, for a minute on a new cluster.
+//! * P20: `kill -9` of a single member right after loading 5 million keys.
+//! * P21: 50 small puts/s on one connection, while 3,000 clients on 10 others put 100 KiB to a single member.
 
 use std::time::Duration;
 

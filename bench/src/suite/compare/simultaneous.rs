@@ -4,6 +4,21 @@
 //! A shared machine's speed varies by tens of percent within seconds, so loads that take turns cannot show a
 //! gain of 3%. Here the requests of the two clusters alternate, and every change of speed affects both alike.
 //! The rates are so low that neither cluster often waits for a core.
+//!
+//! Each row gets two new clusters, and runs for `--pairs` rounds of `--seconds`. The result is the median of
+//! the rounds' ratios, and includes the members' background work, such as heartbeats.
+//!
+//! # Where a light load's time goes
+//!
+//! At 500 puts/s, each put is a Raft entry of its own, for which the three members make about 22 context
+//! switches, compared with 82 in etcd. Half of them are on the WAL threads, each of which waits for the
+//! entry, for its write, and for the disk's flush.
+//!
+//! Fewer threads or messages would gain little. A C program with the same threads, messages and system calls
+//! needs about as many wake-ups, but only a quarter of the CPU time. Most of the rest is Kelson's own code
+//! running with cold CPU caches: a single put takes nearly 4 cycles per instruction, compared with 1.4 in a
+//! full batch. Counting instructions does not show this cost, and no function takes more than about 1% of the
+//! time.
 
 use std::time::Duration;
 

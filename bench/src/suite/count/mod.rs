@@ -3,6 +3,10 @@
 //! Timings vary too much to show a loss of a few percent, and counts do not. Three members run under
 //! callgrind. One client sends requests at a fixed, slow rate, so the work that timers cause is the same for
 //! each request on any machine that keeps up.
+//!
+//! The figures are sums over all members, and include their background work. Wake-ups are the voluntary
+//! context switches of a second run, without callgrind. After an intended change, or with another compiler,
+//! `--record true` records new figures.
 
 mod measure;
 

@@ -1,5 +1,7 @@
 //! `kelson-bench growth`: how a single member scales with its number of keys or revisions. At each size it
-//! measures `limit=1` reads and counts over the whole key range, puts, memory and restart time.
+//! measures `limit=1` reads and counts over the whole key range, puts, memory and restart time. The puts
+//! alternate with those to a member that stays at the smallest size, because the machine's speed changes
+//! between sizes.
 
 mod curves;
 

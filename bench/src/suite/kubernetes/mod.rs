@@ -5,6 +5,27 @@
 //! a restarting apiserver. Requests are sent at the rates that the cluster's size implies, and latency is
 //! measured from each request's scheduled time. A run can also begin with bulk data, use the features of a
 //! production cluster, include its maintenance, and end with a check of the archive.
+//!
+//! The client skips members that are down, and repeats only the calls that etcd's Go client repeats. A failed
+//! request, a canceled watch or a difference in the archive fails the command. The archive is a directory,
+//! unless `KELSON_BENCH_ARCHIVE_URL` names a bucket.
+//!
+//! # Where the members' time goes
+//!
+//! With 40,000 nodes, compressible values and mutual TLS, the main threads take 61% of the CPU time,
+//! compression 22%, the WAL 9% and the storage thread 8%. The kernel's part of all that is 22%. These are the
+//! largest costs:
+//!
+//! * zstd's search for matches takes 16%. No other function takes more than about 4%.
+//! * Copying takes 7%. A value is copied in about a dozen places, and none of them accounts for more than
+//!   0.7%.
+//! * Decoding takes about 6%. A command is decoded 5.7 times on average: each member applies it, each
+//!   follower checks it on arrival, and the leader checks those that followers forward.
+//!
+//! Under a real kube-apiserver at 150 requests/s, the main threads take 80%, the WAL 15% and the storage
+//! thread 5%, and the kernel's part is a third. Responding to the pings with which grpc-go estimates its
+//! bandwidth takes 4%. HTTP/2 requires those responses, and without them a client's window might stay small
+//! on a long link.
 
 mod api;
 mod export;

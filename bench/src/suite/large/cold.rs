@@ -3,6 +3,15 @@
 //! They share a member with recorded Kubernetes [`Objects`]. Each step stops that member, empties its page
 //! cache, and measures the start together with one kind of request. The start is included because a server
 //! can read its file either before or after it begins to serve.
+//!
+//! With a volume, the cache is emptied by mounting the volume again. The steps need `xz`, and read
+//! `bench/data` relative to the working directory.
+//!
+//! * `cold-list` lists the four resources at once, in pages of 10,000.
+//! * `cold-page` lists one namespace's pods, in pages of 500.
+//! * `cold-watch` watches the pods with `prev_kv` from before their updates, until it has those events.
+//! * `cold-snapshot` receives a snapshot, and discards it.
+//! * `cold-compact` physically compacts the rows that the updates replaced.
 
 use anyhow::{Context, ensure};
 use rustix::process::Signal;

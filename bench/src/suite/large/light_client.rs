@@ -1,6 +1,7 @@
 //! [`LightClient`]: puts, gets and watches one key during a step, and records the longest wait of each kind.
 //!
 //! It has its own thread and connection. A failed request is repeated, and its wait lasts until it succeeds.
+//! Its watch stays open during SIGTERM, so a stop includes any time that the server waits for open streams.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,6 +4,14 @@
 //! the member's process and [`light_client`] records how long other requests wait. A failed step does not end
 //! the run. The steps of [`recovery`] follow, on a new member that is stopped for each of them. Those of
 //! [`cold`] come last, on a third member.
+//!
+//! `--dir` needs space for two copies of the database and its WAL, and for `export` about four times the size
+//! of the values.
+//!
+//! The caches within the member stay warm. The peak of memory and the light client's waits include the time
+//! in which the member settles after a step. The peak also includes memory that was kept from earlier steps,
+//! and the mapped pages of etcd's database. A member that uses the CPU counts as making progress, so one in a
+//! busy loop never times out.
 
 mod cold;
 mod data;

@@ -2,6 +2,9 @@
 //!
 //! Consecutive numbers belong to different resources and namespaces, and have unrelated names. A load in the
 //! order of the numbers therefore scatters each list over the whole database, as a cluster's history does.
+//!
+//! Each recorded value is extended by a fifth with random bytes, so that the repeated objects do not compress
+//! too well.
 
 use std::path::Path;
 

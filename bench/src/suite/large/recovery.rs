@@ -2,6 +2,10 @@
 //!
 //! They share a member with compressible values that were put in scattered key order, as Kubernetes' objects
 //! are. It is stopped between the steps. A member that results from a step must have the original's HashKV.
+//!
+//! For etcd, only `restore` runs. `adopt` reads the database that `leave` wrote, which has larger and better
+//! ordered leaves than an aged database of etcd, and is therefore faster to read. A restore compresses each
+//! row and builds a new file, whereas etcd only copies the snapshot.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

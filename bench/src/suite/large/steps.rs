@@ -1,5 +1,14 @@
 //! [`Step`]: the operations that `large` measures. Each prepares what it needs, so any selection of them can
 //! run.
+//!
+//! * `load` puts ascending keys of 40 bytes with random values, in 32 concurrent transactions of up to 128
+//!   puts.
+//! * `join` adds a learner, and lasts until that serves all keys. The row `join` is the leader's, and
+//!   `joiner` the learner's.
+//! * `compact` physically compacts 1% of the rows. `delete` and `revoke` each remove 10% of the keys in one
+//!   request, and `old-page` lists 10 keys at a revision before that deletion.
+//! * `restart` (SIGTERM) and `crash` (SIGKILL) follow an overwrite of 1% of the keys, and `restart` also a
+//!   compaction request. A start lasts until the first linearizable read.
 
 use std::os::unix::process::ExitStatusExt;
 use std::str::FromStr;
@@ -29,7 +38,7 @@ const PAGE_KEYS: usize = 10;
 /// The distance between the keys that are overwritten, for 1% of the rows.
 const OVERWRITE_STRIDE: usize = 100;
 
-/// One operation. `docs/benchmarking.md` describes each.
+/// One operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Load,

@@ -3,6 +3,9 @@
 //!
 //! The idle cluster is paused with SIGSTOP. Otherwise it would compact during the other's round, and a
 //! compaction that has become more expensive would slow both clusters equally.
+//!
+//! As a control, the rounds are repeated with 10% more load on the aged cluster, which the method must
+//! detect.
 
 use std::time::Duration;
 

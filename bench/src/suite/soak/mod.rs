@@ -3,6 +3,10 @@
 //!
 //! Latency, memory and file size are reported for each 10 s slice. Afterwards, [`age`] compares the aged
 //! members with fresh ones.
+//!
+//! The peak is the highest rate that the server holds through two compactions, searched downwards from its
+//! throughput in a closed loop. Latency, memory, file size and CPU time should drift by at most 10% after the
+//! first 5 minutes.
 
 mod age;
 

@@ -3,6 +3,10 @@
 //!
 //! [`rows`] is the table of what is timed, and [`verdict`] has the limit. This module runs the table: it
 //! keeps a loaded cluster of each server, and measures each scenario on one and then on the other.
+//!
+//! Most rows use one member with 110 MB of compressible and random values, from 100 bytes to 1 MB. Rows share
+//! their clusters, so a row that runs alone finds less history than in a whole run. Each server uses its own
+//! tools for snapshots, and other commands are timed as their RPC.
 
 mod background;
 mod data;

@@ -1,4 +1,6 @@
-//! The rule that decides whether a row of `waits` passes.
+//! The rule that decides whether a row of `waits` passes. HashKV of long, compressible values has a higher
+//! limit, because Kelson must decompress each row, whereas etcd reads plain values from a memory map. Sorts
+//! by value and lists of old revisions have the same cost, so Kelson is at its weakest with such values.
 
 use std::fmt;
 use std::time::Duration;
