@@ -1,4 +1,6 @@
 //! Fetches the report of a member that another report lists, at the client URLs that it advertises.
+//!
+//! If all given endpoints use TLS, only URLs with TLS are called.
 
 use kelson_shared::config::urls::Url;
 use kelson_shared::status::report::{Member, Report};

@@ -5,6 +5,10 @@
 //! | `collect.rs`, `problems.rs`, `breakdown.rs` | building the document; its list of problems; its tables by prefix |
 //! | `restart.rs` | test dials and flawed certificates, which show whether a restart would work |
 //! | `history.rs`, `samples.rs` | the task that samples request counters, and the keys that are written and read |
+//!
+//! With auth, the report needs the root role, by a token in `Authorization` or by the common name of the
+//! client's certificate, and each request for it adds a line to the audit log. These paths are never served
+//! on `--listen-metrics-urls`.
 
 mod breakdown;
 mod collect;
