@@ -155,14 +155,7 @@ impl VoteState {
 
     /// Records that the log keeps only the entries up to index `last`.
     pub(crate) fn truncates_after(&self, last: Option<u64>) {
-        // Mutant: a membership that has left the log still counts.
-        if self
-            .known
-            .lock()
-            .membership
-            .take_if(|index| Some(*index) > last && !mutant!("lost-membership-counts"))
-            .is_some()
-        {
+        if self.forget_membership_if(|index| Some(index) > last) {
             kelson_storage::cover!("membership_truncated");
         }
     }
@@ -170,7 +163,16 @@ impl VoteState {
     /// Records that a snapshot has replaced the log up to index `last`. A membership there is either the
     /// snapshot's or was never committed, and openraft discards it without a truncation.
     pub(crate) fn replaces_up_to(&self, last: u64) {
-        self.known.lock().membership.take_if(|index| *index <= last && !mutant!("lost-membership-counts"));
+        self.forget_membership_if(|index| index <= last);
+    }
+
+    /// Forgets the newest membership if its index `has_left` the log, and returns whether it did.
+    fn forget_membership_if(&self, has_left: impl FnOnce(u64) -> bool) -> bool {
+        // Mutant: a membership that has left the log still counts.
+        if mutant!("lost-membership-counts") {
+            return false;
+        }
+        self.known.lock().membership.take_if(|index| has_left(*index)).is_some()
     }
 
     /// Returns this member's vote if it is a committed vote for `leader`.
@@ -233,12 +235,14 @@ impl Known {
     /// Returns the vote by which member `id` leads and its newest committed entry, if it may confirm reads.
     fn leadership(&self, id: u64) -> Option<(Vote, LogId)> {
         let (vote, committed) = (self.vote?, self.committed?);
+        let leads = self.is_of_this_incarnation && vote.committed && vote.leader_id.voted_for == id;
+        // Mutant: a new leader serves reads before it has committed an entry of its own term.
+        if mutant!("read-before-first-commit") {
+            return leads.then_some((vote, committed));
+        }
         // A new leader's commit index can be behind that of its predecessor until it has committed an entry
         // of its own term.
-        // Mutant: a new leader serves reads before it has committed such an entry.
-        let knows_all = committed.committed_leader_id().term == vote.leader_id.term
-            || mutant!("read-before-first-commit");
-        let leads = self.is_of_this_incarnation && vote.committed && vote.leader_id.voted_for == id;
+        let knows_all = committed.committed_leader_id().term == vote.leader_id.term;
         (leads && knows_all).then_some((vote, committed))
     }
 }

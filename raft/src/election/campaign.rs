@@ -66,7 +66,7 @@ impl Campaign {
             let situation = self.situation(&metrics.borrow_and_update(), &save);
             let due = timer.due(&situation);
             if due.is_some_and(|due| due <= now) {
-                timer.stood(now);
+                timer.campaign_started(now);
                 self.stand(&situation).await;
                 continue;
             }

@@ -65,7 +65,7 @@ pub(super) struct Timer<R> {
     rng: R,
     /// The time from which the wait counts: when this member last campaigned, changed its vote or finished
     /// saving a vote.
-    sign: Instant,
+    wait_began: Instant,
     vote: Option<Vote>,
     /// Whether this member has campaigned since it last knew a leader.
     has_campaigned: bool,
@@ -74,7 +74,7 @@ pub(super) struct Timer<R> {
     /// Until this time, a member that has just converted etcd's data campaigns without first waiting for an
     /// election timeout. There is no leader to wait for, and its peers finish their conversions at about the
     /// same time. It is `None` once an election has begun.
-    hurries_until: Option<Instant>,
+    skips_timeout_until: Option<Instant>,
     /// The random delay of the next campaign, in steps.
     jitter: f64,
 }
@@ -86,11 +86,11 @@ impl<R: RngExt> Timer<R> {
             election_timeout,
             jitter: rng.random_range(0.0..JITTER_MAX),
             rng,
-            sign: now,
+            wait_began: now,
             vote: None,
             has_campaigned: false,
             is_first,
-            hurries_until: Some(now + election_timeout),
+            skips_timeout_until: Some(now + election_timeout),
         }
     }
 
@@ -98,23 +98,26 @@ impl<R: RngExt> Timer<R> {
     pub(super) fn observe_vote(&mut self, vote: &Vote, now: Instant) {
         let former = self.vote.replace(*vote);
         if former != Some(*vote) {
-            self.hurries_until.take_if(|_| former.is_some() || vote.is_committed());
+            // The first vote is the one recovered from the log. It shows an election only if it has a leader.
+            if former.is_some() || vote.is_committed() {
+                self.skips_timeout_until = None;
+            }
             self.has_campaigned &= !vote.is_committed();
             self.is_first = false;
-            self.sign = now;
+            self.wait_began = now;
         }
     }
 
     /// Restarts the wait when this member's vote is durable, because an election makes no progress before
     /// then.
     pub(super) fn vote_saved(&mut self, now: Instant) {
-        self.sign = now;
+        self.wait_began = now;
     }
 
-    /// Records the start of a campaign.
-    pub(super) fn stood(&mut self, now: Instant) {
+    /// Restarts the wait, with a new random delay.
+    pub(super) fn campaign_started(&mut self, now: Instant) {
         self.has_campaigned = true;
-        self.sign = now;
+        self.wait_began = now;
         self.jitter = self.rng.random_range(0.0..JITTER_MAX);
     }
 
@@ -125,20 +128,20 @@ impl<R: RngExt> Timer<R> {
             return None;
         }
         if (situation.alone || self.is_first) && !self.has_campaigned {
-            return Some(self.sign);
+            return Some(self.wait_began);
         }
-        let sign = situation.heard.map_or(self.sign, |heard| heard.at.max(self.sign));
+        let wait_began = situation.heard.map_or(self.wait_began, |heard| heard.at.max(self.wait_began));
         let percent = if situation.has_evidence() { EVIDENCE_PERCENT } else { 100 };
         // A round trip that was measured across a pause or a partition can be arbitrarily long, so it is
         // capped.
         let round_trip = situation.round_trip.min(self.election_timeout);
         let step = self.election_timeout * STEP_PERCENT / 100 + round_trip;
         let turn = step.mul_f64(f64::from(situation.rank) + self.jitter);
-        if situation.is_just_adopted && self.hurries_until.is_some_and(|end| sign < end) {
-            return Some(sign + step + turn);
+        if situation.is_just_adopted && self.skips_timeout_until.is_some_and(|end| wait_began < end) {
+            return Some(wait_began + step + turn);
         }
         let deferral = self.election_timeout * DEFERRAL_TIMEOUTS * u32::from(situation.defers);
-        Some(sign + self.election_timeout * percent / 100 + turn + deferral)
+        Some(wait_began + self.election_timeout * percent / 100 + turn + deferral)
     }
 }
 
@@ -181,7 +184,7 @@ mod tests {
         assert_eq!(tenths(&timer, &following(heard, true), heard), 3);
         let another_leads = Situation { leader: Some(2), ..following(heard, true) };
         assert_eq!(tenths(&timer, &another_leads, heard), 10);
-        timer.stood(heard + ELECTION);
+        timer.campaign_started(heard + ELECTION);
         assert_eq!(tenths(&timer, &following(heard, true), heard + ELECTION), 3);
     }
 
@@ -200,9 +203,9 @@ mod tests {
         assert_eq!(tenths(&started(), &restarted, start), 10);
 
         let mut unanswered = started();
-        unanswered.stood(start + ELECTION / 2);
+        unanswered.campaign_started(start + ELECTION / 2);
         assert_eq!(tenths(&unanswered, &adopted, start + ELECTION / 2), 0);
-        unanswered.stood(start + ELECTION);
+        unanswered.campaign_started(start + ELECTION);
         assert_eq!(tenths(&unanswered, &adopted, start + ELECTION), 10);
 
         let mut voter = started();
@@ -246,7 +249,7 @@ mod tests {
         situation.alone = true;
         let mut alone = timer(7, start);
         assert_eq!(alone.due(&situation), Some(start));
-        alone.stood(start);
+        alone.campaign_started(start);
         assert_eq!(tenths(&alone, &situation, start), 10);
         situation.may_campaign = false;
         assert_eq!(alone.due(&situation), None);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::report::{Report, bounded};
 
 /// Time between two exchanges with one peer. A peer's view of this member's progress lags by up to this much.
-pub(crate) const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
+pub const EXCHANGE_EVERY: Duration = Duration::from_secs(1);
 
 /// Time by which an exchange may be late before the link is suspect. The sum with [`EXCHANGE_EVERY`] is below
 /// two thirds of the shortest lease, which is the least that a client's renewal leaves.

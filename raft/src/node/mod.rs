@@ -56,11 +56,13 @@ use crate::forward::Forwarder;
 use crate::health::{Election, ElectionReason, Health, MemberHealth};
 use crate::leader::read_index::LeaderReads;
 use crate::leader::service::LeaderServiceSlot;
+use crate::leader::transfer::Transfer;
 use crate::log::{LogStorage, LogThread};
 use crate::membership::origin::ChangeOrigin;
 use crate::membership::rules::Role;
 use crate::membership::{MemberChange, level};
 use crate::metrics::{Metrics, PeerMetrics};
+use crate::network::connection::PeerContext;
 use crate::pending::PendingProposals;
 use crate::runtime::executor::{Running, Tasks};
 use crate::runtime::fault::FaultSignal;
@@ -139,6 +141,8 @@ pub(crate) struct Inner {
     superseded: Option<watch::Receiver<bool>>,
     pub(crate) threads: Mutex<Option<Threads>>,
     pub(crate) changes: Arc<ChangeOrigin>,
+    peers: Arc<PeerContext>,
+    transfer: Transfer,
     /// The key that encrypts new data.
     pub(crate) key: Option<KeyId>,
 }
@@ -295,31 +299,31 @@ impl Node {
     /// Whether this member is connected to `peer`. It notices a closed connection immediately, also in an
     /// idle cluster.
     pub fn is_connected_to(&self, peer: u64) -> bool {
-        let contacts = self.inner.changes.local.context.directory.contacts();
+        let contacts = self.inner.peers.directory.contacts();
         contacts.borrow().contains_key(&peer)
     }
 
     /// Returns why the last connection to `peer` closed or failed. The reason is kept even after a later
     /// connection has succeeded.
     pub fn dial_error(&self, peer: u64) -> Option<String> {
-        self.inner.changes.local.context.directory.failure(peer)
+        self.inner.peers.directory.failure(peer)
     }
 
     /// Returns the newest report of `peer`; `None` if it has sent none since this member started. Release
     /// 0.1.0 sends none.
     pub fn peer_status(&self, peer: u64) -> Option<PeerStatus> {
-        self.inner.changes.local.context.directory.statuses.get(peer)
+        self.inner.peers.directory.statuses.get(peer)
     }
 
     /// Sets the message that this member exchanges with each peer once a second. A second call changes
     /// nothing.
     pub fn set_bulletin(&self, bulletin: Arc<dyn Bulletin>) {
-        self.inner.changes.local.context.directory.bulletin.set(bulletin);
+        self.inner.peers.directory.bulletin.set(bulletin);
     }
 
     /// Exchanges the [`Bulletin`] with every connected peer immediately.
     pub fn send_bulletin(&self) {
-        let directory = &self.inner.changes.local.context.directory;
+        let directory = &self.inner.peers.directory;
         directory.bulletin.urgent.notify_waiters();
     }
 
@@ -365,20 +369,20 @@ impl Node {
 
     /// Sets what the peers see of this member in [`PeerStatus::is_unable`].
     pub fn report_inability(&self, is_unable: bool) {
-        let statuses = &self.inner.changes.local.context.directory.statuses;
+        let statuses = &self.inner.peers.directory.statuses;
         statuses.set_unable(is_unable);
     }
 
     /// Tells the peers whether this member sends watchers to them while it is unable to serve. They then save
     /// the events of a compaction that this member misses.
     pub fn report_client_failover(&self, is_enabled: bool) {
-        let statuses = &self.inner.changes.local.context.directory.statuses;
+        let statuses = &self.inner.peers.directory.statuses;
         statuses.moves_watchers.store(is_enabled, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Tells the peers how long this member keeps archived changes, so that none of them prunes earlier.
     pub fn report_archive_retention(&self, retention: Duration) {
-        let statuses = &self.inner.changes.local.context.directory.statuses;
+        let statuses = &self.inner.peers.directory.statuses;
         (statuses.archive_retention).store(retention.as_secs(), std::sync::atomic::Ordering::Relaxed);
     }
 
@@ -456,7 +460,7 @@ impl Node {
     /// If the member stopped earlier because its state differed from its peers', this also waits until a
     /// quorum has confirmed its state.
     pub async fn joined(&self) {
-        self.inner.changes.local.context.quarantine.lifted().await;
+        self.inner.peers.quarantine.lifted().await;
         let mut server = self.inner.raft.server_metrics();
         loop {
             let role = Role::of(server.borrow_and_update().membership_config.membership(), self.id());
@@ -472,18 +476,18 @@ impl Node {
     /// Whether this member has never voted nor accepted an entry from a leader, so that its data directory
     /// holds nothing that a peer relies on.
     pub fn is_empty(&self) -> bool {
-        self.inner.changes.local.context.amnesia.is_empty()
+        self.inner.peers.amnesia.is_empty()
     }
 
     /// Whether this member may vote. One that started empty or was restored first needs the consent of a
     /// quorum.
     pub fn is_admitted(&self) -> bool {
-        self.inner.changes.local.context.amnesia.is_admitted()
+        self.inner.peers.amnesia.is_admitted()
     }
 
     /// Returns, for each other member, a text with its name and URLs and, if it is not connected, the reason.
     pub fn reachability(&self) -> Vec<(String, Option<String>)> {
-        self.inner.changes.local.context.directory.reachability()
+        self.inner.peers.directory.reachability()
     }
 
     /// Waits until the cluster is at the feature level that all features of the previous release need. That
@@ -498,12 +502,12 @@ impl Node {
     /// # Errors
     /// This node is not the leader, `target` is not a voter, or the transfer did not complete in time.
     pub async fn transfer_leader(&self, target: u64) -> Result<(), TransferError> {
-        self.inner.changes.local.transfer.to(target).await
+        self.inner.transfer.to(target).await
     }
 
     /// Whether this node is receiving or installing a snapshot from its leader.
     pub fn is_receiving_snapshot(&self) -> bool {
-        let context = &self.inner.changes.local.context;
+        let context = &self.inner.peers;
         let members = context.directory.members();
         let mut peers = members.nodes().filter(|(id, _)| **id != context.id);
         peers.any(|(id, _)| context.metrics.peer(*id).snapshots_arriving.get() > 0)
@@ -514,7 +518,7 @@ impl Node {
     pub fn announce_stop(&self) {
         // Mutant: a member that is stopping keeps its priority.
         if !kelson_storage::mutant!("prefer-stopping") {
-            let health = &self.inner.changes.local.context.health;
+            let health = &self.inner.health;
             health.set_priority(crate::config::LeaderPriority::STOPPING);
             health.publish();
         }
@@ -524,7 +528,7 @@ impl Node {
     /// if this node leads a cluster of several voters. It gives up after 5 s, or when too few voters are
     /// connected, and only logs a failure.
     pub async fn hand_over(&self) {
-        self.inner.changes.local.transfer.hand_over(ElectionReason::Shutdown).await;
+        self.inner.transfer.hand_over(ElectionReason::Shutdown).await;
     }
 
     /// Returns the timeout of proposals and reads: 5 s plus two election timeouts.

@@ -15,14 +15,14 @@ impl Node {
 
     /// Whether this member runs with `--replica` and does not vote.
     pub fn is_replica(&self) -> bool {
-        let directory = &self.inner.changes.local.context.directory;
+        let directory = &self.inner.peers.directory;
         self.has_replica_flag() && voters_of(&directory.members()).all(|voter| voter != self.id())
     }
 
     /// Returns the number of log entries that `member` has yet to apply, as far as this member knows. It is
     /// `None` for a peer that has sent no report since this member started.
     pub fn lag_entries(&self, member: u64) -> Option<u64> {
-        let newest = self.inner.changes.local.context.directory.statuses.applied_anywhere();
+        let newest = self.inner.peers.directory.statuses.applied_anywhere();
         if member == self.id() {
             let status = self.status();
             return Some(newest.max(status.committed) - status.applied);

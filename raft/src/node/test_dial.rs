@@ -18,7 +18,7 @@ impl Node {
     /// The dial or a handshake fails, or another member responds.
     pub fn test_dial<'a>(&'a self, member: u64, url: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let context = &self.inner.changes.local.context;
+            let context = &self.inner.peers;
             let (_, hello) = greet(&*context.transport, url).await?;
             if hello.cluster_id != context.cluster_id {
                 return Err(invalid(CLUSTER_ID_MISMATCH.to_owned()));

@@ -142,6 +142,8 @@ async fn start(environment: Environment, config: NodeConfig) -> Result<Inner, Fa
         holds: state.holds,
         superseded,
         threads: Mutex::new(Some(Threads { log: log.thread, storage: state.thread })),
+        peers: changes.local.context.clone(),
+        transfer: changes.local.transfer.clone(),
         changes,
     })
 }

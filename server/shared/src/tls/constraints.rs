@@ -25,64 +25,80 @@ pub(super) fn check(issuer: &X509Certificate<'_>, below: &[X509Certificate<'_>])
     Ok(())
 }
 
+/// Where a name lies in relation to one subtree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Inside,
+    Outside,
+    /// The name or the subtree is not plainly formed. That counts against the name in both kinds of list.
+    Unclear,
+    /// The subtree constrains another kind of name.
+    Unrelated,
+}
+
+/// A name must be inside a permitted subtree if there is one of its kind, and outside all excluded ones.
 fn is_allowed(
     name: &GeneralName<'_>,
     permitted: &[GeneralSubtree<'_>],
     excluded: &[GeneralSubtree<'_>],
 ) -> bool {
-    // For each subtree of the name's kind, whether the name lies in it; `None` if that cannot be decided.
-    let verdicts = |subtrees: &[GeneralSubtree<'_>]| -> Vec<Option<bool>> {
-        let verdict = |subtree: &GeneralSubtree<'_>| match (name, &subtree.base) {
-            (GeneralName::URI(uri), GeneralName::URI(base)) => Some(uri_within(uri, base)),
-            (GeneralName::RFC822Name(mailbox), GeneralName::RFC822Name(base)) => {
-                Some(mailbox_within(mailbox, base))
-            }
-            (GeneralName::Invalid(..), _) | (_, GeneralName::Invalid(..)) => Some(None),
-            _ => None,
-        };
-        subtrees.iter().filter_map(verdict).collect()
-    };
-    let permitted = verdicts(permitted);
-    (permitted.is_empty() || permitted.contains(&Some(true)))
-        && verdicts(excluded).iter().all(|verdict| *verdict == Some(false))
+    let is_unconstrained = permitted.iter().all(|subtree| place(name, subtree) == Place::Unrelated);
+    let is_permitted = permitted.iter().any(|subtree| place(name, subtree) == Place::Inside);
+    let is_excluded =
+        excluded.iter().any(|subtree| matches!(place(name, subtree), Place::Inside | Place::Unclear));
+    (is_unconstrained || is_permitted) && !is_excluded
 }
 
-fn uri_within(uri: &str, base: &str) -> Option<bool> {
-    let authority = uri.split_once(':')?.1.strip_prefix("//")?.split(['/', '?', '#']).next()?;
-    let host = match authority.split_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-        _ => authority,
-    };
-    domain_within(host, base)
-}
-
-fn mailbox_within(mailbox: &str, base: &str) -> Option<bool> {
-    let is_quoted = mailbox.contains(['"', '\\']);
-    if is_quoted {
-        return None;
+fn place(name: &GeneralName<'_>, subtree: &GeneralSubtree<'_>) -> Place {
+    match (name, &subtree.base) {
+        (GeneralName::URI(uri), GeneralName::URI(base)) => place_of_uri(uri, base),
+        (GeneralName::RFC822Name(mailbox), GeneralName::RFC822Name(base)) => place_of_mailbox(mailbox, base),
+        (GeneralName::Invalid(..), _) | (_, GeneralName::Invalid(..)) => Place::Unclear,
+        _ => Place::Unrelated,
     }
-    let (local, domain) = mailbox.split_once('@')?;
+}
+
+fn place_of_uri(uri: &str, base: &str) -> Place {
+    host_of(uri).map_or(Place::Unclear, |host| place_of_domain(host, base))
+}
+
+fn host_of(uri: &str) -> Option<&str> {
+    let authority = uri.split_once(':')?.1.strip_prefix("//")?.split(['/', '?', '#']).next()?;
+    match authority.split_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => Some(host),
+        _ => Some(authority),
+    }
+}
+
+fn place_of_mailbox(mailbox: &str, base: &str) -> Place {
+    let is_quoted = mailbox.contains(['"', '\\']);
+    let Some((local, domain)) = mailbox.split_once('@').filter(|_| !is_quoted) else {
+        return Place::Unclear;
+    };
     match base.split_once('@') {
-        Some((only, base)) => {
-            Some(domain_within(domain, base)? && local == only && domain.len() == base.len())
-        }
-        None => domain_within(domain, base),
+        // Such a subtree is a single mailbox.
+        Some((only, base)) => match place_of_domain(domain, base) {
+            Place::Inside if local != only || domain.len() != base.len() => Place::Outside,
+            place => place,
+        },
+        None => place_of_domain(domain, base),
     }
 }
 
 /// As in Go, `a.test` covers itself and its subdomains, and `.a.test` only its subdomains.
-fn domain_within(domain: &str, base: &str) -> Option<bool> {
+fn place_of_domain(domain: &str, base: &str) -> Place {
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     if !domain.split('.').all(is_label) || domain.parse::<std::net::IpAddr>().is_ok() {
-        return None;
+        return Place::Unclear;
     }
-    let domain = domain.to_ascii_lowercase();
-    let rest = domain.strip_suffix(&base.to_ascii_lowercase());
-    Some(rest.is_some_and(|rest| {
-        base.is_empty() || base.starts_with('.') || rest.is_empty() || rest.ends_with('.')
-    }))
+    match domain.to_ascii_lowercase().strip_suffix(&base.to_ascii_lowercase()) {
+        Some(rest) if base.is_empty() || base.starts_with('.') || rest.is_empty() || rest.ends_with('.') => {
+            Place::Inside
+        }
+        _ => Place::Outside,
+    }
 }
 
 #[cfg(test)]
@@ -92,26 +108,26 @@ mod tests {
     #[test]
     fn names_lie_within_a_constraint_label_by_label() {
         for (uri, base, verdict) in [
-            ("spiffe://A.test/x", "a.test", Some(true)),
-            ("spiffe://b.a.test:1", ".a.test", Some(true)),
-            ("spiffe://a.test", ".a.test", Some(false)),
-            ("spiffe://ba.test", "a.test", Some(false)),
-            ("spiffe://b.test/a.test", "a.test", Some(false)),
-            ("spiffe://a.test:x@b.test", "a.test", None),
-            ("spiffe://a.test.", "a.test", None),
-            ("spiffe://10.0.0.1", "1", None),
-            ("urn:x://a.test", "a.test", None),
+            ("spiffe://A.test/x", "a.test", Place::Inside),
+            ("spiffe://b.a.test:1", ".a.test", Place::Inside),
+            ("spiffe://a.test", ".a.test", Place::Outside),
+            ("spiffe://ba.test", "a.test", Place::Outside),
+            ("spiffe://b.test/a.test", "a.test", Place::Outside),
+            ("spiffe://a.test:x@b.test", "a.test", Place::Unclear),
+            ("spiffe://a.test.", "a.test", Place::Unclear),
+            ("spiffe://10.0.0.1", "1", Place::Unclear),
+            ("urn:x://a.test", "a.test", Place::Unclear),
         ] {
-            assert_eq!(uri_within(uri, base), verdict, "{uri}");
+            assert_eq!(place_of_uri(uri, base), verdict, "{uri}");
         }
         for (mailbox, base, verdict) in [
-            ("x@b.a.test", "a.test", Some(true)),
-            ("x@A.test", "x@a.test", Some(true)),
-            ("x@b.a.test", "x@a.test", Some(false)),
-            ("y@a.test", "x@a.test", Some(false)),
-            ("x@b.test@a.test", "a.test", None),
+            ("x@b.a.test", "a.test", Place::Inside),
+            ("x@A.test", "x@a.test", Place::Inside),
+            ("x@b.a.test", "x@a.test", Place::Outside),
+            ("y@a.test", "x@a.test", Place::Outside),
+            ("x@b.test@a.test", "a.test", Place::Unclear),
         ] {
-            assert_eq!(mailbox_within(mailbox, base), verdict, "{mailbox}");
+            assert_eq!(place_of_mailbox(mailbox, base), verdict, "{mailbox}");
         }
     }
 }

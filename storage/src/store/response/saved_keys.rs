@@ -1,15 +1,22 @@
-//! [`SavedKeys`]: keeps the index entries that the deferred reads of one command must see.
+//! [`SavedKeys`]: lets the reads of a transaction run after apply, and still see the keys as they were at
+//! their place in the transaction.
 //!
-//! A *deferred* read of a transaction runs after apply, but must see the keys as they were at its operation.
-//! A snapshot of the index (a *root*) for each read would make each write in between copy its path, about
-//! 16 KB. A copy of each read's keys would take their size once for every read. So neither is kept:
+//! Take a store with `a` and `b`, and this transaction:
 //!
-//! * A read of a single key keeps that key's entry, without the key.
-//! * Reads of ranges share a root that is taken after them. The entries that the writes in between have
-//!   replaced are recorded once, and the scan undoes those writes ([`Earlier`]).
+//! | operation | what is saved | what the read returns later |
+//! |---|---|---|
+//! | get `a` | the index entry of `a` | the old `a` |
+//! | get `a..z` | that no write has come before it | the old `a`, and `b` |
+//! | put `a` | the entry of `a` that it replaces | |
+//! | put `c` | that `c` is new | |
+//! | get `a..z` | that two writes have come before it | the new `a`, `b` and `c` |
 //!
-//! The time from the first such read to the root is a *period*. Most commands have at most one, which ends
-//! with the command. Each read and each write takes a constant amount of memory, whatever its keys.
+//! Both reads of the range scan one snapshot of the index, which is taken after the transaction. Each scan
+//! undoes the writes that came after its read ([`Earlier`]). So each read and each write takes a constant
+//! amount of memory. A snapshot for each read would make each write in between copy its path in the index,
+//! about 16 KB, and a copy of each read's keys would take their size once for every read.
+//!
+//! The reads that share a snapshot are a [`Period`]. Only a very large transaction has several.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,9 +24,9 @@ use crate::mvcc::index::{Index, IndexRoot, KeyMeta};
 use crate::mvcc::range::{Earlier, Replaced, Span};
 use crate::revision::Revision;
 
-/// The steps after which a period ends. Each read's scan may have to pass over the keys that were added after
-/// it, whereas each further root makes the following writes copy their leaves again. With this number, a
-/// request of the default maximum size has about a dozen periods at most.
+/// The value of `Period::passes` that ends a period. A scan may have to pass over the keys that were added
+/// after its read, whereas each further snapshot makes the following writes copy their leaves again. With
+/// this number, a request of the default maximum size has about a dozen periods at most.
 const PASSES_MAX: usize = if cfg!(test) { 256 } else { 1 << 24 };
 
 /// The root for the reads that need none.
@@ -42,7 +49,7 @@ pub(super) struct SavedKeys {
 struct Period {
     replaced: Replaced,
     reads: usize,
-    /// For each added key, the number of reads before it.
+    /// How often the scans may pass over an added key: the sum, for each such key, of the reads before it.
     passes: usize,
 }
 

@@ -11,14 +11,13 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::stream::BoxStream;
 use http::HeaderMap;
+use kelson_raft::health::EXCHANGE_EVERY;
 use kelson_raft::node::{Inability, InabilityCause, Node};
 use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use crate::api::services::ServiceContext;
-use crate::api::services::failover::{
-    REPORT_INTERVAL, brief_wait, leaderless_limit, read_wait, unable_until,
-};
+use crate::api::services::failover::{brief_wait, leaderless_limit, read_wait, unable_until};
 use crate::api::services::other_members::{others_lack_quorum, reaches_quorum_until};
 use crate::rpc::grpc::{end_with, timeout};
 use crate::security::auth::Peer;
@@ -133,7 +132,7 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
             })
             .await;
             if others_lack_quorum(&node, state) {
-                stay = Some((state.since, Instant::now() + REPORT_INTERVAL));
+                stay = Some((state.since, Instant::now() + EXCHANGE_EVERY));
                 continue;
             }
             // Check this only the first time. After some seconds the connection to a frozen peer is closed
@@ -154,7 +153,7 @@ pub(super) fn guard_keep_alive<M: Send + 'static>(
 /// Whether a voter seems to have just exited: its connection is closed, and it was still sending reports when
 /// the cause of `state` began.
 fn has_voter_just_ended(node: &Node, state: Inability) -> bool {
-    let is_recent = |at: Instant| at + REPORT_INTERVAL + 2 * node.election_timeout() > state.since;
+    let is_recent = |at: Instant| at + EXCHANGE_EVERY + 2 * node.election_timeout() > state.since;
     let view = node.peer_view();
     let mut unreached = view.voters().filter(|voter| !voter.is_connected);
     unreached.any(|voter| voter.status.as_ref().is_some_and(|status| is_recent(status.at)))

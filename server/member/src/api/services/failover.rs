@@ -45,9 +45,6 @@ const READ_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How many election timeouts without a leader end a stream that needs one. Source: etcd `maxNoLeaderCnt`.
 const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
-/// The pause between two reports of a peer; see [`kelson_raft::node::PeerStatus`].
-pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Time for which a new watch stream may continue an ended one. It is generous, because a wrong guess harms
 /// no client.
 const WATCH_EXPECTED_FOR: Duration = Duration::from_secs(30);

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
+use kelson_raft::health::EXCHANGE_EVERY;
 use kelson_raft::node::{Inability, InabilityCause, Node};
 use tokio::time::Instant;
-
-use super::failover::REPORT_INTERVAL;
 
 /// Time after which an ordinary election has ended, in election timeouts since this member became unable to
 /// serve.
@@ -33,7 +32,7 @@ pub(crate) fn may_serve_instead(node: &Node, state: Inability) -> bool {
 /// fallen silent. The rest of the cluster then probably has no quorum either.
 pub(crate) fn others_lack_quorum(node: &Node, state: Inability) -> bool {
     // The reports of a peer that this very fault has silenced can end this long before the member notices it.
-    let margin = REPORT_INTERVAL + SILENCE_ELECTION_TIMEOUTS * node.election_timeout();
+    let margin = EXCHANGE_EVERY + SILENCE_ELECTION_TIMEOUTS * node.election_timeout();
     let view = node.peer_view();
     let peers = view.voters().filter(|voter| !voter.is_self);
     // Right after a start, a peer may not have reported yet.
@@ -61,5 +60,5 @@ pub(crate) fn reaches_quorum_until(node: &Node) -> Option<Instant> {
         return None;
     }
     let by_quorum = node.peer_view().quorum_reported_at(Instant::now())?;
-    Some(by_quorum + REPORT_INTERVAL + node.election_timeout() / 2)
+    Some(by_quorum + EXCHANGE_EVERY + node.election_timeout() / 2)
 }

@@ -38,18 +38,19 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelson_raft::health::EXCHANGE_EVERY;
 use kelson_raft::node::{Inability, InabilityCause, Node, PeerStatus};
 use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use super::ServiceContext;
-use super::failover::{REPORT_INTERVAL, leaderless_limit, unable_until};
+use super::failover::{leaderless_limit, unable_until};
 use super::other_members::{ELECTION_TIMEOUTS, may_serve_instead};
 use crate::watch::WatchRequests;
 
 /// Time within which the other members learn that a member is unable to serve, from its report or from the
 /// lack of one.
-const NOTICED_WITHIN: Duration = REPORT_INTERVAL.saturating_mul(2);
+const NOTICED_WITHIN: Duration = EXCHANGE_EVERY.saturating_mul(2);
 
 /// Least age of a stream that is ended, and the time between two checks whether it can be. A client with
 /// other members loses this much whenever its turn falls on this member again.
