@@ -42,7 +42,7 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Computes the paths. Nothing is created.
-    pub fn new(data_dir: &Path, wal_dir: Option<&Path>, suffix: &str) -> Result<Self, Fault> {
+    pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>, suffix: &str) -> Result<Self, Fault> {
         let data_dir = resolve(data_dir)?;
         let (target, member) = (data_dir.join("member"), data_dir.join(format!("member.{suffix}")));
         let wal_dir = wal_dir.map(resolve).transpose()?;
@@ -76,17 +76,17 @@ impl Staging {
     }
 
     /// Returns the disk on which the files are built.
-    pub fn disk(&self) -> Arc<dyn Disk> {
+    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
         EncodedDisk::over(RealDisk::new(), self.encoding.clone())
     }
 
     /// The path of the staged database.
-    pub fn database(&self) -> PathBuf {
+    pub(crate) fn database(&self) -> PathBuf {
         self.member.join("snap").join("db")
     }
 
     /// Locks the data directory against other imports, until the returned file is closed.
-    pub fn lock(&self) -> Result<File, Fault> {
+    pub(crate) fn lock(&self) -> Result<File, Fault> {
         let directory =
             File::open(&self.data_dir).map_err(|error| Fault::io("open", &self.data_dir, error))?;
         match directory.try_lock() {
@@ -99,14 +99,14 @@ impl Staging {
     }
 
     /// Creates the staging directories, in place of those of an earlier attempt.
-    pub fn begin(&self) -> Result<(), Fault> {
+    pub(crate) fn begin(&self) -> Result<(), Fault> {
         self.discard()?;
         create_directory(&self.member.join("snap"))?;
         create_directory(&self.wal)
     }
 
     /// Removes the staging directories.
-    pub fn discard(&self) -> Result<(), Fault> {
+    pub(crate) fn discard(&self) -> Result<(), Fault> {
         for directory in [&self.wal, &self.member] {
             if exists(directory)? {
                 fs::remove_dir_all(directory).map_err(|error| Fault::io("remove", directory, error))?;

@@ -23,7 +23,7 @@ pub(crate) async fn read_text(
 }
 
 /// Returns the error for a response that must not be believed. The library repeats the request.
-pub fn unusable(why: &str) -> HttpError {
+pub(crate) fn unusable(why: &str) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Request, why.into())
 }
 

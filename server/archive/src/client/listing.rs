@@ -19,13 +19,13 @@ pub(crate) fn check_cursor(next: &str, sent: Option<&str>) -> Result<(), &'stati
 }
 
 /// Returns the decoded value of the parameter `name` in `query`.
-pub fn parameter(query: &str, name: &str) -> Option<String> {
+pub(crate) fn parameter(query: &str, name: &str) -> Option<String> {
     let (_, value) = form_urlencoded::parse(query.as_bytes()).find(|(known, _)| known == name)?;
     Some(value.into_owned())
 }
 
 /// Returns the text of each element called `name`, as it is escaped in `xml`.
-pub fn elements<'x>(xml: &'x str, name: &str) -> impl Iterator<Item = &'x str> {
+pub(crate) fn elements<'x>(xml: &'x str, name: &str) -> impl Iterator<Item = &'x str> {
     let pieces: Vec<&str> = xml.split(&format!("<{name}")).skip(1).collect();
     // A longer name, such as `KeyCount` for `Key`, is another element. Attributes can follow the name.
     let own = pieces.into_iter().filter(|piece| piece.starts_with(['>', ' ']));

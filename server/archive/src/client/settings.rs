@@ -8,10 +8,10 @@ use object_store::{ClientConfigKey, ClientOptions};
 const VALUE_BYTES_MAX: usize = 8 * 1024;
 
 /// The names and values of environment variables.
-pub type Variables = [(String, String)];
+pub(crate) type Variables = [(String, String)];
 
 /// Returns the value of the variable `name`. An empty one counts as unset.
-pub fn value_of<'v>(variables: &'v Variables, name: &str) -> Option<&'v str> {
+pub(crate) fn value_of<'v>(variables: &'v Variables, name: &str) -> Option<&'v str> {
     let (_, value) = variables.iter().rfind(|(known, _)| known == name)?;
     Some(value.as_str()).filter(|value| !value.is_empty())
 }

@@ -154,7 +154,7 @@ impl Running<'_> {
 }
 
 impl Archiver {
-    pub fn new(
+    pub(crate) fn new(
         (node, executor): (Node, Executor),
         bucket: Arc<dyn Bucket>,
         options: Options,
@@ -189,7 +189,7 @@ impl Archiver {
     }
 
     /// Archives until `stop` resolves, and then for as long as the last changes are on their way.
-    pub async fn run(&self, stop: impl Future<Output = ()>) {
+    pub(crate) async fn run(&self, stop: impl Future<Output = ()>) {
         let proofs = Proofs::new(&self.memory.url, &self.memory.saved);
         let mut machine = Machine::new(self.rules, proofs, Instant::now());
         let (mut stop, mut running) = (pin!(stop.fuse()), Running::default());

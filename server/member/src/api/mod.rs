@@ -2,6 +2,6 @@
 //! the same API of another cluster.
 
 pub(crate) mod activity;
-pub mod router;
-pub mod services;
+pub(crate) mod router;
+pub(crate) mod services;
 pub(crate) mod traces;

@@ -1,7 +1,7 @@
 //! The client and metrics listeners with their connections, and all that they serve besides gRPC.
 
-pub mod gateway;
-pub mod http;
-pub mod metrics;
-pub mod net;
-pub mod status_page;
+pub(crate) mod gateway;
+pub(crate) mod http;
+pub(crate) mod metrics;
+pub(crate) mod net;
+pub(crate) mod status_page;

@@ -2,7 +2,7 @@
 //! memory.
 
 pub(crate) mod fairness;
-pub mod grpc;
-pub mod response_budget;
+pub(crate) mod grpc;
+pub(crate) mod response_budget;
 pub(crate) mod returns;
 pub(crate) mod woken;

@@ -1,3 +1,3 @@
 //! Who may connect and what they may do: TLS for clients and peers, tokens, passwords and the audit log.
 
-pub mod auth;
+pub(crate) mod auth;

@@ -35,7 +35,7 @@ pub(crate) struct Swap {
 
 impl Swap {
     /// Computes the paths. Nothing is created.
-    pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
+    pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
         let staging = Staging::new(data_dir, wal_dir, "adopting")?;
         Ok(Self { member: staging.data_dir.join("member"), kept: staging.data_dir.join(KEPT), staging })
     }

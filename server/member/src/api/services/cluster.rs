@@ -24,7 +24,7 @@ use super::ServiceContext;
 const PEER_URLS_BYTES_MAX: usize = 4096;
 
 /// Lists the members, learners included, by id.
-pub async fn member_list(
+pub(crate) async fn member_list(
     context: &ServiceContext,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, ClientError> {
@@ -38,7 +38,7 @@ pub async fn member_list(
 }
 
 /// Adds a member under a new id. A voter counts towards the quorum only once it has caught up.
-pub async fn member_add(
+pub(crate) async fn member_add(
     context: &ServiceContext,
     request: pb::MemberAddRequest,
 ) -> Result<pb::MemberAddResponse, ClientError> {
@@ -63,7 +63,7 @@ pub async fn member_add(
 }
 
 /// Removes a member permanently. It may be the leader, or this member.
-pub async fn member_remove(
+pub(crate) async fn member_remove(
     context: &ServiceContext,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, ClientError> {
@@ -72,7 +72,7 @@ pub async fn member_remove(
 }
 
 /// Sets a member's peer URLs.
-pub async fn member_update(
+pub(crate) async fn member_update(
     context: &ServiceContext,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, ClientError> {
@@ -82,7 +82,7 @@ pub async fn member_update(
 }
 
 /// Makes a learner that has caught up a voter.
-pub async fn member_promote(
+pub(crate) async fn member_promote(
     context: &ServiceContext,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, ClientError> {

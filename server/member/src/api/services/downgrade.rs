@@ -20,7 +20,7 @@ use super::ServiceContext;
 const TARGET_VERSION: &str = "3.6.0";
 
 /// Validates, enables or cancels a downgrade. The response names the cluster version before the call.
-pub async fn downgrade(
+pub(crate) async fn downgrade(
     context: &ServiceContext,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, ClientError> {

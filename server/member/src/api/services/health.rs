@@ -30,7 +30,7 @@ fn status(node: &Node) -> ServingStatus {
 }
 
 /// Whether the named service serves.
-pub async fn check(
+pub(crate) async fn check(
     context: &ServiceContext,
     request: HealthCheckRequest,
 ) -> Result<HealthCheckResponse, ClientError> {
@@ -51,7 +51,7 @@ pub(crate) async fn list(
 }
 
 /// Streams whether the named service serves: immediately, and at each change. The stream never ends.
-pub async fn watch(
+pub(crate) async fn watch(
     context: Arc<ServiceContext>,
     request: HealthCheckRequest,
 ) -> Result<BoxStream<'static, Result<HealthCheckResponse, ClientError>>, ClientError> {

@@ -32,7 +32,7 @@ const KEEP_ALIVES_IN_FLIGHT: usize = BATCH_LEASES_MAX;
 const OVERTAKE_AFTER: Duration = Duration::from_millis(500);
 
 /// Creates a lease.
-pub async fn grant(
+pub(crate) async fn grant(
     context: &ServiceContext,
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, ClientError> {
@@ -67,7 +67,7 @@ async fn grant_as(
 }
 
 /// Ends a lease and deletes its keys.
-pub async fn revoke(
+pub(crate) async fn revoke(
     context: &ServiceContext,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, ClientError> {
@@ -80,7 +80,7 @@ pub async fn revoke(
 
 /// Renews leases until the client closes its side, with one response per request. Responses are in order,
 /// unless one is held up for long. A lease that is gone gets TTL 0; any other failure ends the stream.
-pub fn keep_alive(
+pub(crate) fn keep_alive(
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::LeaseKeepAliveRequest, ClientError>> + Send + 'static,
 ) -> BoxStream<'static, Result<pb::LeaseKeepAliveResponse, ClientError>> {
@@ -140,7 +140,7 @@ fn check_readable(auth: &Auth, actor: Option<&Actor>, keys: &[Bytes]) -> Result<
 /// Tells how long a lease has left. An unknown one has -1. Its keys are listed only for a caller who may read
 /// them all. Unlike in etcd, the keys are sorted, and the time is never negative between a lease's expiry and
 /// its revocation.
-pub async fn time_to_live(
+pub(crate) async fn time_to_live(
     context: &ServiceContext,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
@@ -157,7 +157,7 @@ pub async fn time_to_live(
 }
 
 /// Lists the leases this member knows, for a caller who may read the keys of all of them.
-pub async fn leases(
+pub(crate) async fn leases(
     context: &ServiceContext,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, ClientError> {

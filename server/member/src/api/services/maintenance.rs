@@ -11,10 +11,10 @@ use kelson_storage::store::outcome::Applied;
 use tokio::time::Instant;
 
 use super::ServiceContext;
-pub use super::downgrade::downgrade;
+pub(crate) use super::downgrade::downgrade;
 
 /// What this member knows about itself and the cluster. Answered by learners and without a leader, too.
-pub async fn status(
+pub(crate) async fn status(
     context: &ServiceContext,
     _: pb::StatusRequest,
 ) -> Result<pb::StatusResponse, ClientError> {
@@ -55,7 +55,7 @@ fn status_errors(node: &NodeStatus, alarms: &[(u64, AlarmKind)]) -> Vec<String> 
 }
 
 /// Lists alarms, or raises or clears them, which takes the root role.
-pub async fn alarm(
+pub(crate) async fn alarm(
     context: &ServiceContext,
     request: pb::AlarmRequest,
 ) -> Result<pb::AlarmResponse, ClientError> {
@@ -76,7 +76,7 @@ pub async fn alarm(
 
 /// Completes pending compaction at full speed and returns once its space is free on this member, so that a
 /// put fits below the quota right afterwards. Reads and writes are served meanwhile.
-pub async fn defragment(
+pub(crate) async fn defragment(
     context: &ServiceContext,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, ClientError> {
@@ -91,7 +91,10 @@ pub async fn defragment(
 }
 
 /// A digest of the live state, equal on members that have applied the same commands. Not etcd's number.
-pub async fn hash(context: &ServiceContext, _: pb::HashRequest) -> Result<pb::HashResponse, ClientError> {
+pub(crate) async fn hash(
+    context: &ServiceContext,
+    _: pb::HashRequest,
+) -> Result<pb::HashResponse, ClientError> {
     let began = Instant::now();
     let reader = context.reader().clone();
     // It waits for the entry that is being applied.
@@ -105,7 +108,7 @@ pub async fn hash(context: &ServiceContext, _: pb::HashRequest) -> Result<pb::Ha
 }
 
 /// etcd's digest of all history up to a revision. Reads everything, so it runs beside the runtime.
-pub async fn hash_kv(
+pub(crate) async fn hash_kv(
     context: &ServiceContext,
     request: pb::HashKvRequest,
 ) -> Result<pb::HashKvResponse, ClientError> {
@@ -128,7 +131,7 @@ pub async fn hash_kv(
 }
 
 /// Hands leadership to another voter and waits until it has it. Only the leader does this.
-pub async fn move_leader(
+pub(crate) async fn move_leader(
     context: &ServiceContext,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, ClientError> {

@@ -7,26 +7,26 @@
 //! that is reached, `prefix_quota` limits single prefixes, and [`metrics`] records request durations.
 
 pub(crate) mod access;
-pub mod auth;
-pub mod cluster;
-pub mod concurrency;
+pub(crate) mod auth;
+pub(crate) mod cluster;
+pub(crate) mod concurrency;
 mod context;
 pub(crate) mod downgrade;
 pub(crate) mod failover;
-pub mod health;
-pub mod kv;
-pub mod lease;
-pub mod maintenance;
-pub mod metrics;
+pub(crate) mod health;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod maintenance;
+pub(crate) mod metrics;
 pub(crate) mod near_quota;
 pub(crate) mod other_members;
 pub(crate) mod prefix_quota;
-pub mod quota;
+pub(crate) mod quota;
 pub(crate) mod reflection;
 pub(crate) mod snapshot;
 pub(crate) mod superseded;
 pub(crate) mod volumes;
-pub mod watch;
+pub(crate) mod watch;
 pub(crate) mod watch_move;
 mod write_pace;
 mod write_queue;
@@ -34,4 +34,4 @@ mod write_queue;
 pub use self::context::{Limits, ServiceContext};
 
 /// Bytes that a client message may have beyond `max_request_bytes`. Source: etcd's `grpcOverheadBytes`.
-pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
+pub(crate) const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;

@@ -161,7 +161,7 @@ fn unrecorded_alarms(context: &ServiceContext) -> Option<BTreeSet<u64>> {
 
 /// Raises the NOSPACE alarm when the disks of a quorum are full, and clears the alarms that members have
 /// raised once there is room, for as long as it is run.
-pub async fn watch(context: Arc<ServiceContext>) {
+pub(crate) async fn watch(context: Arc<ServiceContext>) {
     context.node.set_quota(context.quota_bytes());
     tokio::join!(biased; watch_disks(&context), clear_alarms(context.clone()));
 }

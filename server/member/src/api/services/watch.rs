@@ -24,7 +24,7 @@ use crate::security::auth::Identity;
 use crate::watch::{Client, Library, REASON_NEW_PASSWORD, WatchRequests, WatchResponses, is_denial};
 
 /// Serves one watch stream. When the client closes its side, its watchers go on.
-pub fn watch(
+pub(crate) fn watch(
     context: Arc<ServiceContext>,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {

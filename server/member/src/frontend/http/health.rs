@@ -54,7 +54,7 @@ async fn unhealthy(member: &dyn Member, query: &Query, serializable: bool) -> Op
 
 /// One thing that a probe looks at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
+pub(crate) enum Check {
     /// No CORRUPT alarm.
     DataCorruption,
     /// A local read works.
@@ -69,7 +69,7 @@ pub enum Check {
 
 impl Check {
     /// As it is called in paths and bodies.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
             Self::SerializableRead => "serializable_read",
@@ -99,7 +99,7 @@ pub(super) const PROBES: [(&str, &[Check]); 2] = [
 
 /// A probe, or one check of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Probe {
+pub(crate) struct Probe {
     /// `livez` or `readyz`.
     pub name: &'static str,
     /// What to look at.
@@ -110,7 +110,7 @@ pub struct Probe {
 
 impl Probe {
     /// The probe that `path` asks for.
-    pub fn find(path: &str) -> Option<Self> {
+    pub(crate) fn find(path: &str) -> Option<Self> {
         let path = path.strip_prefix('/')?;
         let (root, check) = match path.split_once('/') {
             Some((root, check)) => (root, Some(check)),

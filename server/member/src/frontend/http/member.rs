@@ -16,7 +16,7 @@ use crate::frontend::metrics;
 use crate::watch::WatchHub;
 
 /// A member, as far as its health is concerned. Texts of errors are what etcd's client errors print as.
-pub trait Member: Send + Sync + 'static {
+pub(crate) trait Member: Send + Sync + 'static {
     /// Active alarms of the whole cluster.
     fn alarms(&self) -> Vec<AlarmKind>;
     /// Whether a leader is known.
@@ -39,7 +39,7 @@ pub trait Member: Send + Sync + 'static {
 }
 
 /// A member that has not come so far that it could be asked.
-pub struct Starting;
+pub(crate) struct Starting;
 
 const STARTING: &str = "etcdserver: server is starting";
 
@@ -66,7 +66,7 @@ impl Member for Starting {
 }
 
 /// A running member.
-pub struct Running {
+pub(crate) struct Running {
     /// The Raft participant.
     pub node: Node,
     /// Its watch hub.

@@ -8,8 +8,8 @@
 pub(crate) mod access;
 mod compression;
 mod counters;
-pub mod health;
-pub mod member;
+pub(crate) mod health;
+pub(crate) mod member;
 pub(crate) mod path;
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ use crate::security::auth::policy;
 
 /// The set of endpoints that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Surface {
+pub(crate) enum Surface {
     /// Client listeners: all.
     Client,
     /// Metrics listeners: health and metrics alone.
@@ -44,7 +44,7 @@ pub enum Surface {
 
 /// The HTTP endpoints of one member. Cheap to clone; serves from before the member runs.
 #[derive(Clone)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     shared: Arc<Shared>,
 }
 
@@ -69,7 +69,7 @@ impl Default for Endpoints {
 
 impl Endpoints {
     /// Endpoints of a member that is still starting.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             shared: Arc::new(Shared {
                 wait: Mutex::default(),
@@ -83,7 +83,7 @@ impl Endpoints {
     }
 
     /// From now on the endpoints speak of `member`. A second call changes nothing.
-    pub fn serve(&self, member: impl Member) {
+    pub(crate) fn serve(&self, member: impl Member) {
         // A server has one member for life.
         let _ = self.shared.member.set(Box::new(member));
     }
@@ -142,7 +142,7 @@ impl Endpoints {
     }
 
     /// Answers one request. Bodies of requests are not read: no endpoint takes one.
-    pub async fn answer<B>(&self, surface: Surface, request: &Request<B>) -> Reply {
+    pub(crate) async fn answer<B>(&self, surface: Surface, request: &Request<B>) -> Reply {
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let path = request.uri().path();
         if !policy::is_public_route(path) {

@@ -49,7 +49,7 @@ use crate::rpc::response_budget::ResponseBudget;
 use crate::watch::WatchHub;
 
 /// What the configuration contributes.
-pub struct Facts {
+pub(crate) struct Facts {
     /// The effective quota, in bytes; 0: none.
     pub quota_backend_bytes: u64,
     /// The feature gates.

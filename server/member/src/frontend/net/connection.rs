@@ -85,7 +85,7 @@ const PING_TIMEOUT_NEVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// The two steps of stopping.
 #[derive(Clone, Debug, Default)]
-pub struct Stop {
+pub(crate) struct Stop {
     /// Finish what is under way.
     pub drain: CancellationToken,
     /// Drop what is left.
@@ -94,7 +94,7 @@ pub struct Stop {
 
 /// HTTP/2 settings that flags decide.
 #[derive(Clone, Copy, Debug)]
-pub struct Http2Settings {
+pub(crate) struct Http2Settings {
     /// Streams of one connection.
     pub max_concurrent_streams: u32,
     /// Pings to silent clients.
@@ -102,7 +102,7 @@ pub struct Http2Settings {
 }
 
 /// A gRPC service for connections of this server.
-pub trait Grpc:
+pub(crate) trait Grpc:
     Service<
         Request<Incoming>,
         Response = Response<Self::ReplyBody>,
@@ -128,7 +128,7 @@ where
 
 /// What a listener serves.
 #[derive(Clone)]
-pub struct Site<G> {
+pub(crate) struct Site<G> {
     /// gRPC; none on listeners that have none.
     pub grpc: Option<G>,
     /// Plain HTTP; none on listeners that have gRPC alone.
@@ -157,7 +157,7 @@ type ResponseBody<B> = EitherBody<SiteBody<B>, GatewayBody>;
 
 impl<G: Grpc> Site<G> {
     /// Serves `listener` until the drain begins. Connections live on in `tasks`.
-    pub async fn serve(self, listener: Listener) {
+    pub(crate) async fn serve(self, listener: Listener) {
         self.serve_with(listener, None, Pool::default()).await;
     }
 
@@ -488,7 +488,7 @@ fn stopped<B>() -> Response<SiteBody<B>> {
 }
 
 /// A reply's body.
-pub enum SiteBody<B> {
+pub(crate) enum SiteBody<B> {
     /// Of an HTTP endpoint.
     Plain(Full<Bytes>),
     /// Of a call that ends by itself.

@@ -17,7 +17,7 @@ use super::stream::{Socket, Stream};
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 
 /// A bound socket.
-pub struct Listener {
+pub(crate) struct Listener {
     socket: Listening,
     address: String,
     security: Option<Arc<TlsSite>>,
@@ -28,7 +28,7 @@ pub struct Listener {
 }
 
 /// TLS as one kind of listener speaks it.
-pub struct TlsSite {
+pub(crate) struct TlsSite {
     /// Makes the handshakes.
     pub acceptor: Acceptor,
     /// Whether a client's certificate must name the address it comes from.
@@ -41,7 +41,7 @@ pub struct TlsSite {
 
 impl Listener {
     /// Binds the address of `url`. The error is what Go's `net.Listen` says.
-    pub fn bind(url: &Url, reuse_port: bool, security: Option<Arc<TlsSite>>) -> Result<Self, String> {
+    pub(crate) fn bind(url: &Url, reuse_port: bool, security: Option<Arc<TlsSite>>) -> Result<Self, String> {
         let address = url.listen_address()?;
         let failed = |error: io::Error| match &address {
             Address::Tcp(address) => format!("listen tcp {address}: bind: {}", cause(&error)),
@@ -89,12 +89,12 @@ impl Listener {
     }
 
     /// Where it listens.
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
     /// Whether TLS is spoken.
-    pub fn is_secure(&self) -> bool {
+    pub(crate) fn is_secure(&self) -> bool {
         self.security.is_some()
     }
 
@@ -108,7 +108,7 @@ impl Listener {
     ///
     /// Connections beyond the descriptor budget are closed immediately, so that their clients try another
     /// member instead of waiting in the backlog.
-    pub async fn accept(&self) -> Accepted {
+    pub(crate) async fn accept(&self) -> Accepted {
         loop {
             match self.socket.accept().await {
                 Ok((socket, remote)) => {
@@ -132,7 +132,7 @@ impl Listener {
 }
 
 /// A connection that nothing has been read from.
-pub struct Accepted {
+pub(crate) struct Accepted {
     socket: Socket,
     remote: Option<IpAddr>,
     security: Option<Arc<TlsSite>>,

@@ -9,18 +9,18 @@
 //! the client has read its last response.
 
 mod coalesce;
-pub mod connection;
+pub(crate) mod connection;
 mod first_request;
 mod hangup;
 mod head;
 mod idle;
 mod inbound;
 mod linger;
-pub mod listener;
+pub(crate) mod listener;
 pub(crate) mod lobby;
 mod progress;
 mod request_body;
-pub mod stream;
+pub(crate) mod stream;
 pub(crate) mod web;
 
 #[cfg(any(test, feature = "testing"))]

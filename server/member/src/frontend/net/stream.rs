@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-pub use kelson_shared::base::socket::Socket;
+pub(crate) use kelson_shared::base::socket::Socket;
 use kelson_shared::passed_on;
 use kelson_shared::tls::clients::ClientCertificate;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -16,7 +16,7 @@ use crate::security::auth::Peer;
 
 /// A connection, ready for HTTP.
 #[derive(Debug)]
-pub enum Stream {
+pub(crate) enum Stream {
     /// In the clear.
     Clear(Socket),
     /// Under TLS.

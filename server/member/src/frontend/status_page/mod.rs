@@ -13,7 +13,7 @@
 mod breakdown;
 mod collect;
 mod history;
-pub mod problems;
+pub(crate) mod problems;
 mod quorum;
 mod restart;
 mod samples;

@@ -26,7 +26,7 @@ pub(crate) fn decode_request<M: Message + Default>(wire: Bytes) -> Result<M, Cli
 }
 
 /// Cuts a request body into messages, still encoded.
-pub struct Messages<B> {
+pub(crate) struct Messages<B> {
     body: B,
     /// What is left of the newest frame.
     chunk: Bytes,
@@ -50,7 +50,7 @@ type Decompression = Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + S
 
 impl<B: Body<Data = Bytes, Error = ClientError> + Unpin> Messages<B> {
     /// The messages of `body`, none larger than `limit` bytes.
-    pub fn new(body: B, limit: usize, tally: Option<Tally>) -> Self {
+    pub(crate) fn new(body: B, limit: usize, tally: Option<Tally>) -> Self {
         Self {
             body,
             chunk: Bytes::new(),
@@ -78,17 +78,17 @@ impl<B: Body<Data = Bytes, Error = ClientError> + Unpin> Messages<B> {
     }
 
     /// The next message; none at the end of the request.
-    pub async fn next(&mut self) -> Option<Result<Bytes, ClientError>> {
+    pub(crate) async fn next(&mut self) -> Option<Result<Bytes, ClientError>> {
         std::future::poll_fn(|cx| self.poll_message(cx)).await
     }
 
     /// The one message of a unary call.
-    pub async fn single<M: Message + Default>(&mut self) -> Result<M, ClientError> {
+    pub(crate) async fn single<M: Message + Default>(&mut self) -> Result<M, ClientError> {
         decode_request(self.single_encoded().await?)
     }
 
     /// The one message of a unary call, still encoded.
-    pub async fn single_encoded(&mut self) -> Result<Bytes, ClientError> {
+    pub(crate) async fn single_encoded(&mut self) -> Result<Bytes, ClientError> {
         // grpc-go's words for a call without a message.
         let none = || Err(ClientError::other(Code::Unknown, "EOF"));
         let mut received = None;
@@ -153,7 +153,7 @@ impl<B: Body<Data = Bytes, Error = ClientError> + Unpin> Messages<B> {
     }
 
     /// The requests of a stream, decoded. Ends with the request side; a bad message is its last item.
-    pub fn decoded<M: Message + Default>(self) -> Decoded<B, M> {
+    pub(crate) fn decoded<M: Message + Default>(self) -> Decoded<B, M> {
         Decoded { messages: self, ended: false, message: std::marker::PhantomData }
     }
 
@@ -282,11 +282,11 @@ pub(crate) fn too_large(length: usize, limit: usize) -> ClientError {
 }
 
 /// Go's words for bytes that are no such message.
-pub const MALFORMED: &str = "proto: cannot parse invalid wire-format data";
+pub(crate) const MALFORMED: &str = "proto: cannot parse invalid wire-format data";
 
 /// The refusal of a unary request that does not decode, for Go's reason `why`. prost's own text is no use to
 /// a client: it lists every message on the way to the bad byte.
-pub fn malformed(why: &str) -> ClientError {
+pub(crate) fn malformed(why: &str) -> ClientError {
     ClientError::other(Code::Internal, format!("grpc: error unmarshalling request: {why}"))
 }
 
@@ -298,7 +298,7 @@ fn decode_streamed<M: Message + Default>(message: Bytes) -> Result<M, ClientErro
 }
 
 /// Refuses a request whose compression is not gzip.
-pub fn check_encoding(headers: &HeaderMap) -> Result<(), ClientError> {
+pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<(), ClientError> {
     match headers.get(GRPC_ENCODING) {
         Some(encoding) if !matches!(encoding.as_bytes(), b"" | b"identity" | b"gzip") => {
             Err(ClientError::other(
@@ -311,7 +311,7 @@ pub fn check_encoding(headers: &HeaderMap) -> Result<(), ClientError> {
 }
 
 /// The decoded requests of a client stream.
-pub struct Decoded<B, M> {
+pub(crate) struct Decoded<B, M> {
     messages: Messages<B>,
     ended: bool,
     message: std::marker::PhantomData<fn() -> M>,

@@ -169,12 +169,12 @@ impl<F: Fn(usize) + Send> FrameSource for Counted<F> {
 }
 
 /// The reply of a unary call: one encoded message from [`encode`].
-pub fn reply(message: Bytes) -> http::Response<ReplyBody> {
+pub(crate) fn reply(message: Bytes) -> http::Response<ReplyBody> {
     response(State::Single(message))
 }
 
 /// The reply of a unary call whose message of `length` bytes comes in pieces.
-pub fn long_reply(
+pub(crate) fn long_reply(
     length: usize,
     pieces: BoxStream<'static, Result<Bytes, ClientError>>,
 ) -> Result<http::Response<ReplyBody>, ClientError> {
@@ -189,7 +189,9 @@ pub fn long_reply(
 }
 
 /// The reply of a streaming call.
-pub fn stream_reply<M>(messages: BoxStream<'static, Result<M, ClientError>>) -> http::Response<ReplyBody>
+pub(crate) fn stream_reply<M>(
+    messages: BoxStream<'static, Result<M, ClientError>>,
+) -> http::Response<ReplyBody>
 where
     M: Message + 'static,
 {
@@ -214,7 +216,7 @@ pub(crate) fn chunked_stream_reply<M: Message + 'static>(
 }
 
 /// A refusal: status in the headers, no body.
-pub fn failure(error: &ClientError) -> http::Response<ReplyBody> {
+pub(crate) fn failure(error: &ClientError) -> http::Response<ReplyBody> {
     let mut response = response(State::End);
     write_status(error, response.headers_mut());
     response

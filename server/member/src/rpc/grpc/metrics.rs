@@ -16,7 +16,7 @@ use super::PREFIX_BYTES;
 
 /// How the two sides of a method speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     /// One request, one reply.
     Unary,
     /// One request, many replies.
@@ -27,7 +27,7 @@ pub enum Shape {
 
 impl Shape {
     /// As the label `grpc_type` has it.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Unary => "unary",
             Self::ServerStream => "server_stream",
@@ -38,7 +38,7 @@ impl Shape {
 
 /// One method that is registered, whether it is offered or not.
 #[derive(Clone, Copy, Debug)]
-pub struct Method {
+pub(crate) struct Method {
     /// With its package.
     pub service: &'static str,
     /// Its name.
@@ -66,7 +66,7 @@ const ELECTION: &str = "v3electionpb.Election";
 const HEALTH: &str = "grpc.health.v1.Health";
 
 /// Every method, most frequent ones first.
-pub const METHODS: [Method; 52] = [
+pub(crate) const METHODS: [Method; 52] = [
     unary(KV, "Put"),
     unary(KV, "Range"),
     unary(KV, "Txn"),
@@ -122,7 +122,7 @@ pub const METHODS: [Method; 52] = [
 ];
 
 /// Go's names of the status codes, by number.
-pub const CODES: [&str; 17] = [
+pub(crate) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
     "Unknown",

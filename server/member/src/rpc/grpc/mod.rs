@@ -4,11 +4,11 @@
 //! buffer, or in chunks if it is large. [`metrics`] counts calls and messages. Requests may be compressed
 //! with gzip; responses never are. Dispatch to handlers is in [`crate::api::router`].
 
-pub mod decode;
-pub mod encode;
+pub(crate) mod decode;
+pub(crate) mod encode;
 mod ending;
 mod gzip;
-pub mod metrics;
+pub(crate) mod metrics;
 pub(crate) mod repeated;
 pub(crate) mod slices;
 pub(crate) mod timeout;

@@ -26,9 +26,9 @@ use kelson_storage::auth::{Actor, Auth};
 
 use self::audit::AuditLog;
 pub(crate) use self::now::Now;
-pub use self::passwords::Passwords;
+pub(crate) use self::passwords::Passwords;
 pub(crate) use self::peer::Peer;
-pub use self::time_exchange::TimeExchange;
+pub(crate) use self::time_exchange::TimeExchange;
 use self::tokens::Established;
 pub(crate) use self::tokens::{Tokens, new_token_key};
 
@@ -96,7 +96,7 @@ pub(crate) struct Identity {
 }
 
 /// A member's means of identifying clients.
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     /// Issues and verifies tokens.
     pub tokens: Arc<Tokens>,
     /// Compares this member's clocks with those of its peers.
@@ -110,7 +110,7 @@ pub struct Authenticator {
 
 impl Authenticator {
     /// Reads the JWT keys and opens the audit log. The error names the flag and the cause.
-    pub fn new(settings: &AuthSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
+    pub(crate) fn new(settings: &AuthSettings, rotation: Option<&LogRotation>) -> Result<Self, String> {
         let audit = settings.audit_log.as_ref().map(|output| AuditLog::open(output, rotation)).transpose();
         let tokens = Tokens::new(settings)
             .map(Arc::new)

@@ -24,7 +24,7 @@ use crate::rpc::fairness::{Gate, Slots, Waiter};
 const HASHES_MAX: usize = 64 * 1024;
 
 /// Hashes and verifies passwords.
-pub struct Passwords {
+pub(crate) struct Passwords {
     cost: u32,
     /// The threads for logins, which anybody can ask for: half of the cores, so that the others serve
     /// requests.

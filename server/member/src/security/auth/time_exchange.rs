@@ -38,7 +38,7 @@ struct Measurement {
 }
 
 /// One member's end of the exchange.
-pub struct TimeExchange {
+pub(crate) struct TimeExchange {
     tokens: Arc<Tokens>,
     peers: Mutex<BTreeMap<u64, Measurement>>,
 }

@@ -33,7 +33,7 @@ pub(crate) struct PeerConnection {
 
 impl PeerListener {
     /// Listens on `host:port` or `unix://path`. `reuse_port` sets `SO_REUSEPORT`.
-    pub async fn bind(address: &str, reuse_port: bool) -> io::Result<Self> {
+    pub(crate) async fn bind(address: &str, reuse_port: bool) -> io::Result<Self> {
         Ok(Self {
             socket: Listening::bind(&Address::resolve(address).await?, reuse_port)?,
             waiting: None,
@@ -42,7 +42,7 @@ impl PeerListener {
     }
 
     /// Returns the next connection, evicting another one if the pool is full. Cancel safe.
-    pub async fn accept(&mut self) -> PeerConnection {
+    pub(crate) async fn accept(&mut self) -> PeerConnection {
         let slots = &budget().peer;
         while self.waiting.is_none() {
             match self.socket.accept().await {

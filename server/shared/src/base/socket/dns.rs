@@ -22,7 +22,7 @@ const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// The host that a record points to.
 #[derive(Debug)]
-pub struct Target {
+pub(crate) struct Target {
     /// Without a trailing dot.
     pub host: String,
     /// 0 for a PTR record.
@@ -31,7 +31,7 @@ pub struct Target {
 
 /// Returns the SRV records of `name`, which is subject to the search list of resolv.conf(5). It fails if it
 /// finds none and a query went unanswered.
-pub async fn services(name: &str) -> io::Result<Vec<Target>> {
+pub(crate) async fn services(name: &str) -> io::Result<Vec<Target>> {
     let servers = spawn_blocking(Servers::of_system).await?;
     let mut outcome = Ok(Vec::new());
     for candidate in servers.candidates(name) {

@@ -20,7 +20,7 @@ const DESCRIPTION_CHARS_MAX: usize = 512;
 macro_rules! handlers {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident;)*) => {$(
         $(#[$doc])*
-        pub async fn $name(context: &ServiceContext, request: pb::$request) -> Result<pb::$response, ClientError> {
+        pub(crate) async fn $name(context: &ServiceContext, request: pb::$request) -> Result<pb::$response, ClientError> {
             context.check_request_size(request.encoded_len())?;
             let header = propose(context, request.into_change()?).await?;
             Ok(pb::$response { header })
@@ -48,7 +48,7 @@ handlers! {
 }
 
 /// Enables auth. It needs a user `root` with the role `root`.
-pub async fn enable(
+pub(crate) async fn enable(
     context: &ServiceContext,
     _: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, ClientError> {
@@ -58,7 +58,7 @@ pub async fn enable(
 }
 
 /// Adds a user. As in etcd, `hashedPassword` is ignored.
-pub async fn user_add(
+pub(crate) async fn user_add(
     context: &ServiceContext,
     request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, ClientError> {
@@ -75,7 +75,7 @@ pub async fn user_add(
 
 /// Changes a user's password, which voids the user's tokens. Without a password, `hashedPassword` is stored
 /// as it is.
-pub async fn user_change_password(
+pub(crate) async fn user_change_password(
     context: &ServiceContext,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, ClientError> {

@@ -56,7 +56,7 @@ async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
 
 /// Exchanges a user name and password for a token. It writes nothing to the log, except that it creates the
 /// key of simple tokens if there is none.
-pub async fn authenticate(
+pub(crate) async fn authenticate(
     context: &ServiceContext,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, ClientError> {

@@ -8,9 +8,9 @@ mod queries;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::changes::*;
-pub use self::login::authenticate;
-pub use self::queries::*;
+pub(crate) use self::changes::*;
+pub(crate) use self::login::authenticate;
+pub(crate) use self::queries::*;
 use super::ServiceContext;
 
 /// Keeps the token clocks and the grace periods of retired keys current, for as long as the member serves.

@@ -28,7 +28,7 @@ fn check_root_unless(
 }
 
 /// Reports whether auth is enabled, and the auth revision.
-pub async fn status(
+pub(crate) async fn status(
     context: &ServiceContext,
     _: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, ClientError> {
@@ -41,7 +41,7 @@ pub async fn status(
 }
 
 /// Lists a user's roles.
-pub async fn user_get(
+pub(crate) async fn user_get(
     context: &ServiceContext,
     request: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, ClientError> {
@@ -54,7 +54,7 @@ pub async fn user_get(
 }
 
 /// Lists the users.
-pub async fn user_list(
+pub(crate) async fn user_list(
     context: &ServiceContext,
     _: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, ClientError> {
@@ -67,7 +67,7 @@ pub async fn user_list(
 }
 
 /// Lists a role's permissions. As in etcd, the root role shows one on all keys, whatever it was granted.
-pub async fn role_get(
+pub(crate) async fn role_get(
     context: &ServiceContext,
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, ClientError> {
@@ -89,7 +89,7 @@ pub async fn role_get(
 }
 
 /// Lists the roles.
-pub async fn role_list(
+pub(crate) async fn role_list(
     context: &ServiceContext,
     _: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, ClientError> {

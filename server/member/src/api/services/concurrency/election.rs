@@ -11,13 +11,13 @@ use kelson_proto::v3electionpb::{
 };
 use kelson_shared::rpc::errors::ClientError;
 
-pub use super::observe::observe;
+pub(crate) use super::observe::observe;
 use super::turn;
 use super::wait_queue::{self, Place};
 use crate::api::services::{ServiceContext, kv};
 
 /// Waits until elected. A candidate that goes away while it waits resigns.
-pub async fn campaign(
+pub(crate) async fn campaign(
     context: &Arc<ServiceContext>,
     request: CampaignRequest,
 ) -> Result<CampaignResponse, ClientError> {
@@ -37,7 +37,7 @@ async fn campaign_for(
 }
 
 /// Sets a new value, if still the leader.
-pub async fn proclaim(
+pub(crate) async fn proclaim(
     context: &ServiceContext,
     request: ProclaimRequest,
 ) -> Result<ProclaimResponse, ClientError> {
@@ -57,7 +57,10 @@ async fn proclaim_as(
 }
 
 /// Steps down. Fine if not the leader any more.
-pub async fn resign(context: &ServiceContext, request: ResignRequest) -> Result<ResignResponse, ClientError> {
+pub(crate) async fn resign(
+    context: &ServiceContext,
+    request: ResignRequest,
+) -> Result<ResignResponse, ClientError> {
     let leader = request.leader.ok_or(ClientError::LeaderKeyMissing)?;
     let header = resign_as(context, &leader).await.map_err(ClientError::without_code)?;
     Ok(ResignResponse { header })
@@ -85,7 +88,10 @@ async fn if_still_leader(
 }
 
 /// Who leads now.
-pub async fn leader(context: &ServiceContext, request: LeaderRequest) -> Result<LeaderResponse, ClientError> {
+pub(crate) async fn leader(
+    context: &ServiceContext,
+    request: LeaderRequest,
+) -> Result<LeaderResponse, ClientError> {
     let read = kv::range(context, wait_queue::oldest(&wait_queue::prefix_of(&request.name)))
         .await
         .map_err(ClientError::without_code)?;

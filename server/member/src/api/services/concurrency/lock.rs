@@ -13,7 +13,10 @@ use crate::api::services::{ServiceContext, kv};
 
 /// Waits for the lock. A lease that holds it already gets it again at once; a caller that goes away while it
 /// waits gives up its place.
-pub async fn lock(context: &Arc<ServiceContext>, request: LockRequest) -> Result<LockResponse, ClientError> {
+pub(crate) async fn lock(
+    context: &Arc<ServiceContext>,
+    request: LockRequest,
+) -> Result<LockResponse, ClientError> {
     acquire(context, request).await.map_err(ClientError::without_code)
 }
 
@@ -24,7 +27,10 @@ async fn acquire(context: &Arc<ServiceContext>, request: LockRequest) -> Result<
 }
 
 /// Deletes the key, whoever's it is, and succeeds if there is none: as etcd does.
-pub async fn unlock(context: &ServiceContext, request: UnlockRequest) -> Result<UnlockResponse, ClientError> {
+pub(crate) async fn unlock(
+    context: &ServiceContext,
+    request: UnlockRequest,
+) -> Result<UnlockResponse, ClientError> {
     let delete = pb::DeleteRangeRequest { key: request.key, ..Default::default() };
     let deleted = kv::delete_range(context, delete).await.map_err(ClientError::without_code)?;
     Ok(UnlockResponse { header: deleted.header })

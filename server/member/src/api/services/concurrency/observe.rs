@@ -19,7 +19,7 @@ use crate::watch::{REASON_NEW_PASSWORD, WatchResponses};
 
 /// Tells who leads, from now on. Waits while nobody does; ends when the watch below it ends. The first read
 /// precedes the stream, so that a denial is the outcome of the call, which the audit log records.
-pub async fn observe(
+pub(crate) async fn observe(
     context: Arc<ServiceContext>,
     request: LeaderRequest,
 ) -> Result<BoxStream<'static, Result<LeaderResponse, ClientError>>, ClientError> {

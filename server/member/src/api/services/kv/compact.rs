@@ -10,7 +10,7 @@ use crate::api::services::ServiceContext;
 
 /// Forgets history below a revision; with `physical`, answers once the rows are gone from this member's
 /// database.
-pub async fn compact(
+pub(crate) async fn compact(
     context: &ServiceContext,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, ClientError> {

@@ -28,8 +28,8 @@ const OP_TXN: u32 = 4;
 const TXN_COMPARES: u32 = 1;
 
 /// Returns the number of compares and operations in `wire`, or `None` as soon as one list exceeds `max_ops`
-/// as [`convert::txn`](kelson_shared::rpc::convert::txn) counts it. Decoding an empty operation takes a hundred times
-/// its size.
+/// as [`convert::txn`](kelson_shared::rpc::convert::txn) counts it. Decoding an empty operation takes a
+/// hundred times its size.
 ///
 /// What is malformed or nested too deeply is left uncounted, because the decoder stops there too.
 pub(crate) fn count_operations(wire: &Bytes, max_ops: usize) -> Option<usize> {
@@ -76,7 +76,7 @@ fn fields(message: &Bytes) -> impl Iterator<Item = (u32, Bytes)> + use<> {
 }
 
 /// What the client is told about a transaction that did not decode.
-pub fn explain_undecodable_txn(wire: &Bytes) -> ClientError {
+pub(crate) fn explain_undecodable_txn(wire: &Bytes) -> ClientError {
     match nesting(wire) {
         Some(depth) if depth >= GO_RECURSION_LIMIT => malformed("proto: exceeded maximum recursion depth"),
         Some(depth) if depth >= PROST_RECURSION_LIMIT => ClientError::TooManyOps,

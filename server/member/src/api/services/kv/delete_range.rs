@@ -13,7 +13,7 @@ use super::write;
 use crate::api::services::ServiceContext;
 
 /// Deletes a range of keys. It is not subject to the quota, because deleting is how a client frees space.
-pub async fn delete_range(
+pub(crate) async fn delete_range(
     context: &ServiceContext,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, ClientError> {

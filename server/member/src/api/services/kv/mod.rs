@@ -21,19 +21,19 @@ mod txn;
 mod windows;
 mod write;
 
-pub use self::compact::compact;
+pub(crate) use self::compact::compact;
 pub(crate) use self::deep_txn::count_operations;
-pub use self::deep_txn::explain_undecodable_txn;
-pub use self::delete_range::delete_range;
+pub(crate) use self::deep_txn::explain_undecodable_txn;
+pub(crate) use self::delete_range::delete_range;
 pub(crate) use self::delete_range::delete_range_reply;
 pub(crate) use self::put::put_reply;
 pub(crate) use self::range::range_reply;
-pub use self::range::{RangeReply, range, range_call};
+pub(crate) use self::range::{RangeReply, range, range_call};
 pub(crate) use self::range_stream::open_range_stream;
-pub use self::range_stream::range_stream;
+pub(crate) use self::range_stream::range_stream;
 pub(crate) use self::reply::Reply;
-pub use self::streamed::LongReply;
-pub use self::txn::txn;
+pub(crate) use self::streamed::LongReply;
+pub(crate) use self::txn::txn;
 pub(crate) use self::txn::{is_write, txn_reply};
 
 /// A read of more keys than this runs on the blocking pool, so that a large list does not delay other

@@ -31,7 +31,7 @@ use crate::api::services::metrics::RequestKind;
 use crate::api::services::{ServiceContext, superseded};
 
 /// The response to a range read.
-pub enum RangeReply {
+pub(crate) enum RangeReply {
     /// The whole response, in memory.
     Whole(pb::RangeResponse),
     /// A large response, which is read while it is sent.
@@ -39,7 +39,7 @@ pub enum RangeReply {
 }
 
 /// Reads a range of keys at one revision, for a client.
-pub async fn range_call(
+pub(crate) async fn range_call(
     context: &Arc<ServiceContext>,
     request: pb::RangeRequest,
 ) -> Result<RangeReply, ClientError> {
@@ -107,7 +107,7 @@ async fn stream_range(
 }
 
 /// Reads a range of keys at one revision.
-pub async fn range(
+pub(crate) async fn range(
     context: &ServiceContext,
     request: pb::RangeRequest,
 ) -> Result<pb::RangeResponse, ClientError> {

@@ -49,7 +49,7 @@ pub(super) fn has_filters(range: &Range) -> bool {
 }
 
 /// Opens the stream. Refused: what Range refuses, custom sort orders, revision filters.
-pub async fn range_stream(
+pub(crate) async fn range_stream(
     context: Arc<ServiceContext>,
     request: pb::RangeRequest,
 ) -> Result<BoxStream<'static, Result<pb::RangeStreamResponse, ClientError>>, ClientError> {

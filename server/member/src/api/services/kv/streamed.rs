@@ -39,7 +39,7 @@ const SHARED_IN_FLIGHT: usize = 3;
 pub(super) const SORT_ENTRIES_MIN: usize = 8192;
 
 /// A response that is produced while it is sent.
-pub struct LongReply {
+pub(crate) struct LongReply {
     /// The length of the encoded message, in bytes.
     pub length: usize,
     /// The encoded message, in consecutive pieces.

@@ -22,7 +22,10 @@ use crate::api::services::{ServiceContext, quota};
 
 /// Evaluates a transaction's comparisons, and runs one of its two branches. A read-only transaction does not
 /// go through the log.
-pub async fn txn(context: &ServiceContext, request: pb::TxnRequest) -> Result<pb::TxnResponse, ClientError> {
+pub(crate) async fn txn(
+    context: &ServiceContext,
+    request: pb::TxnRequest,
+) -> Result<pb::TxnResponse, ClientError> {
     let (path, txn) = checked_txn(context, request).await?;
     if path == ReadPath::Log {
         return write::in_memory(context, Command::Txn(txn)).await;

@@ -35,7 +35,7 @@ const DENIALS: [ClientError; 6] = [
 ];
 
 /// The destination of `--audit-log`.
-pub struct AuditLog(LineLog);
+pub(crate) struct AuditLog(LineLog);
 
 impl AuditLog {
     pub(super) fn open(output: &LogOutput, rotation: Option<&LogRotation>) -> Result<Self, String> {

@@ -43,7 +43,7 @@ const ENTRY_BYTES: usize = 128;
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
 /// The token provider of one member.
-pub struct Tokens {
+pub(crate) struct Tokens {
     kind: Kind,
     ttl: Duration,
     remembered: Mutex<Remembered>,
