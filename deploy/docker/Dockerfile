@@ -1,6 +1,7 @@
 # docker build -f deploy/docker/Dockerfile --build-arg KELSON_COMMIT=$(git rev-parse HEAD) -t kelson:3.7.1-kelson.0.12.0 .
 #
-# A replacement for etcd's image; see docs/install.md. `cargo xtask dist` builds the same layout without Docker.
+# A replacement for etcd's image; see docs/install.md. `cargo xtask dist` builds the same layout without Docker,
+# and adds etcdctl and etcdutl. Load that image with `docker load --input kelson-VERSION-linux-amd64.oci.tar`.
 
 FROM rust:1.100-alpine AS build
 # The C compiler and make for aws-lc and jemalloc, and the static C library.

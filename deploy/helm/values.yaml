@@ -1,4 +1,4 @@
-# docs/helm.md explains these values, and has the procedures.
+# docs/helm.md has the procedures that use these values.
 
 # The number of members, from 1 to 9. Run 3 or 5. Change it with `helm upgrade`, not with `kubectl scale`.
 replicaCount: 3
@@ -29,8 +29,18 @@ clusterToken: ""
 tls:
   # Where the certificates come from: chart, certManager or existing. `chart` keeps its certificates by reading them from the
   # cluster, which `helm template` and Argo CD cannot do; use one of the others there.
+  #
+  # chart: The certificates are valid for 10 years. To reissue one, delete its Secret and upgrade. The Secret kelson-client-ca
+  #   has the key with which you can issue certificates for other clients.
+  # certManager: cert-manager issues and renews them. With issuerRef, the members accept every certificate of that issuer as a
+  #   client, and also as a peer if it has the name *.kelson-members.NAMESPACE.svc.cluster.local.
+  # existing: The peer and server certificates need that wildcard name, and the server certificate also the names that clients
+  #   use. With auth, the client certificate must belong to a user with the root role.
+  #
+  # To change the source of a running cluster, first switch to `existing` with Secrets that trust both the old and the new CAs.
   source: chart
-  # Whether clients need a certificate. Peers always do.
+  # Whether clients need a certificate. Peers always do. With auth and without client certificates, auth.existingSecret
+  # must always hold root's current password, without a line break, because the hooks and `kelson` in a pod log in with it.
   clientCertAuth: true
   # Further DNS names for the server certificate.
   extraDnsNames: []
@@ -55,6 +65,7 @@ encryption:
 
 archive:
   # s3://bucket/path, az://container/path, gs://bucket/path, or file:///path on one of extraVolumes. Empty: no continuous backup.
+  # A restore from the archive needs room on its node for three times the database, plus 64Mi.
   url: ""
   retention: 7d
   # Public age keys that encrypt the archive.
@@ -80,6 +91,7 @@ restore:
   archive:
     # A time, or `latest`.
     at: ""
+    # Needed if several timelines have that time.
     timeline: ""
   # A Secret whose key `identity` is the private age key.
   identitySecret: ""
@@ -90,7 +102,7 @@ persistence:
   # Empty: the default class.
   storageClassName: ""
 
-# For about a million keys; see docs/operations.md. A CPU limit would delay heartbeats.
+# For about a million keys; see docs/sizing.md. A CPU limit would delay heartbeats.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 2Gi}
@@ -155,6 +167,7 @@ podLabels: {}
 
 jobs:
   # For the pods of the hooks and of a restore, on top of the above. A sidecar that never exits keeps a Job from ending.
+  # If you opt out of a service mesh here, the Jobs must still reach ports 2379 and 2381. A ResourceQuota needs room for one Job.
   podAnnotations: {}
   podLabels: {}
   # Of the hooks. Empty: requests of 10m and 32Mi, limits of 500m and 128Mi. A restore has the members' resources.

@@ -1,8 +1,21 @@
 # Runs Kelson's image under Bitnami's etcd chart, on the volumes that etcd has written. Pass it after your own values.
-# Read docs/migration.md first: once the data is converted, `helm rollback` is no way back.
+# Read docs/migration-by-hand.md#bitnamis-chart first: once the data is converted, `helm rollback` is no way back.
 #
 # Kelson's image lacks Bitnami's start script. So a new release with this file would have no auth. Kelson also gets no
 # settings from `configuration` or from ETCD_CFG_* variables: put those in extraEnvVars, under etcd's names.
+# Keep podManagementPolicy at Parallel. Scaling then needs `kelson member add` and `kelson member remove`.
+#
+# To roll back to etcd, restore a snapshot:
+#   1. Stop the clients. Save a snapshot through `kubectl port-forward`, check it, and put it on a volume that all pods can mount.
+#   2. Scale the StatefulSet to 0, and delete its PersistentVolumeClaims.
+#   3. Run `helm upgrade --no-hooks` with your previous values and the chart's startFromSnapshot values. Before chart 11, add
+#      initialClusterState=new.
+#   4. Once etcd is healthy, turn startFromSnapshot off.
+#
+# If you build Kelson into Bitnami's own image instead, unset ETCD_DISASTER_RECOVERY during the migration, or the start script
+# restores a snapshot over the stopped cluster.
+#
+# Kelson's tests run containers modeled on chart 12.0.20, and not Bitnami's own chart, image or scripts.
 
 image:
   # Set this to the registry that you have pushed the image to.
@@ -18,7 +31,7 @@ global:
 
 command: [kelson]
 # A pod with an empty volume replaces its former member, as it did with the start script. See "Self-healing" in
-# docs/membership.md for the risks. The second flag keeps a majority of such pods from bootstrapping an empty cluster while
+# docs/by-hand.md#change-the-members for the risks. The second flag keeps a majority of such pods from bootstrapping an empty cluster while
 # the others are down. These are flags because a list of extraEnvVars here would replace yours.
 args: [--self-heal, --strict-bootstrap]
 

@@ -249,7 +249,7 @@ def test_a_lost_quorum_and_a_restore(lab):
 
 @pytest.mark.long
 def test_a_restore_is_given_up_after_it_has_reached_most_machines(lab):
-    """The second procedure of docs/recovery/abandon.md."""
+    """The second procedure of docs/by-hand.md#abandon-a-recovery."""
     site = Site(lab, 3, 3)
     site.run("kelson cluster apply . --yes; kelson snapshot save ~/wrong.db")
     site.put("wanted")

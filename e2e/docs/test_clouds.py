@@ -1,4 +1,4 @@
-"""Installs and restores a cluster whose archive is on Azure or Google Cloud, and runs the timer of docs/archive.md on it.
+"""Installs and restores a cluster whose archive is on Azure or Google Cloud, and verifies that archive with the units in deploy/systemd.
 
 One host is both the member and the workstation. It has only a loopback device, so no client can reach a real metadata service.
 """
@@ -7,7 +7,6 @@ import base64
 import hmac
 import json
 import os
-import re
 import shlex
 import subprocess
 import sys
@@ -103,8 +102,8 @@ def wait_for_archive(host: Host, key: str) -> None:
 
 
 def verify_by_the_timer(host: Host) -> None:
-    """Installs the manual's units, and runs the service with and without the archive's key."""
-    units = dict(re.findall(r"^```ini\n# (/etc/systemd/system/\S+)\n(.*?)^```$", (ROOT / "docs/archive.md").read_text(), re.MULTILINE | re.DOTALL))
+    """Installs the shipped units, and runs the service with and without the archive's key."""
+    units = {f"/etc/systemd/system/{path.name}": path.read_text() for path in sorted((ROOT / "deploy/systemd").glob("kelson-verify.*"))}
     assert [Path(path).suffix for path in units] == [".service", ".timer"]
     for path, text in units.items():
         (host.root / path[1:]).write_text(text)

@@ -1,6 +1,6 @@
-"""Runs every command block of docs/production.md and of the recovery pages as it is written, and checks what each promises.
+"""Runs the command blocks of the operator's pages and of docs/by-hand.md as they are written, and checks what each promises.
 
-It also runs the introductory blocks of the pages on auth, configuration, installation, monitoring and status.
+The Rust tests run the blocks that need no hosts, such as those that restore a snapshot by hand.
 
 The tests share one cluster, as the procedures do in the life of a real one. Each test can also run alone, and the test that follows a failure
 gets a new cluster.
@@ -25,7 +25,8 @@ from e2e.lab.site import check_service_journal, expect, expect_shown
 from e2e.lab.tools import ROOT, kelson, program, require
 from e2e.lab.waiting import eventually
 
-PAGES = {name: page_text(name) for name in ("production.md", "recovery.md")}
+PAGE_NAMES = ("production", "backup", "changes", "sizing", "monitoring", "security", "applications", "recovery", "by-hand")
+PAGES = {f"{name}.md": page_text(f"{name}.md") for name in PAGE_NAMES}
 BLOCKS = blocks(*PAGES)
 # A value that must appear in no file of a member or of the bucket. It is too short to be compressed.
 SECRET = "Rt5+Yb8Lc3_hG6sD"
@@ -56,7 +57,7 @@ with context.wrap_socket(socket.create_connection((host, port)), server_hostname
 
 def expect_quoted(text: str, output: str) -> None:
     """Checks that `output` has `text`, and that a recovery page quotes it."""
-    expect(f"`{text}`", PAGES["recovery.md"])
+    expect(f"`{text}`", PAGES["recovery.md"] + PAGES["by-hand.md"])
     expect(text, output)
 
 
@@ -66,7 +67,7 @@ class Site:
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
         self.workstation, self.hosts = lab.create_hosts(3)
-        self.bucket = Bucket(lab, PAGES["production.md"])
+        self.bucket = Bucket(lab, PAGES["backup.md"])
         for host in (self.workstation, *self.hosts):
             self.bucket.introduce(host)
         (self.workstation.root / "usr/local/bin/kelson").unlink()
@@ -75,9 +76,10 @@ class Site:
         self.is_reusable = False
 
     def follow(self, name: str, *chosen: Host) -> str:
-        """Runs a block where its first line says. `chosen` are the hosts for a block that leaves the choice open."""
+        """Runs a block where its first comment says, or else on the workstation. `chosen` are the hosts for a block that leaves the choice open."""
         script = BLOCKS[name]
-        places = {"# On the workstation": [self.workstation], "# On each host": self.hosts}.get(script.splitlines()[0])
+        place = script.splitlines()[0] if script.startswith("#") else "# On the workstation"
+        places = {"# On the workstation": [self.workstation], "# On each host": self.hosts}.get(place)
         assert bool(places) != bool(chosen), f"{name} does not run where the test expects"
         return "".join(host.run(script) for host in places or chosen)
 
@@ -167,11 +169,11 @@ def site(shared_site, request):
 def install(site: Site, host: Host) -> None:
     (host.home / "kelson").symlink_to(site.lab.share(kelson()))
     (host.home / "deploy").symlink_to(site.lab.share(ROOT / "deploy"))
-    site.follow("Install by hand 1", host)
+    site.follow("Install a member 1", host)
 
 
 def set_up_production(site: Site) -> None:
-    assert len(BLOCKS["Create the cluster 1"].splitlines()[1:]) == 2
+    assert len(BLOCKS["Create the cluster 1"].splitlines()) == 2
     install(site, site.hosts[0])
     expect_shown("production.md", output := site.follow("Create the cluster 1"))
     expect("Checked m1, m2, m3. Faults: 0.", output)
@@ -218,9 +220,10 @@ def replace_by_hand(site: Site, host: Host, *, removes: bool) -> None:
 
 @pytest.mark.ci
 def test_every_block_has_a_procedure():
-    """A new command block in one of the pages needs a test in this file that names it."""
+    """A new command block in one of the pages needs a test that names it, in this file or in Rust."""
     strings = {node.value for node in ast.walk(ast.parse(Path(__file__).read_text())) if isinstance(node, ast.Constant)}
-    assert not set(BLOCKS) - strings
+    rust_tests = [text for path in (ROOT / "server").rglob("*.rs") if "Page::new(" in (text := path.read_text())]
+    assert [name for name in BLOCKS if name not in strings and not any(f'"{name}"' in text for text in rust_tests)] == []
 
 
 @pytest.mark.ci
@@ -230,15 +233,15 @@ def test_try_on_one_machine(lab):
     (host.root / "usr/local/bin/kelson").symlink_to(lab.share(kelson()))
     (host.root / "etc/kelson").mkdir()
     shutil.copy(ROOT / "deploy/systemd/kelson.yaml", host.root / "etc/kelson")
-    for command in blocks("configuration.md")["Configuration 1"].splitlines():
+    for command in BLOCKS["Configure a member 1"].splitlines():
         with running(host, command):
             eventually(command, lambda: host.attempt("kelson put key value")[0] == 0)
         host.run("test -d /var/lib/kelson/member; rm -r /var/lib/kelson")
 
-    with running(host, blocks("install.md")["A throwaway cluster 1"]) as log:
+    with running(host, blocks("install.md")["A cluster for development 1"]) as log:
         eventually("three members", lambda: "127.0.0.1:2381" in log.read_text())
         # Each command reads one line of its input at each prompt, also without a terminal.
-        host.run(f"yes secret | (\n{blocks('auth.md')['Enabling it 1']})")
+        host.run(f"yes secret | (\n{BLOCKS['Users and roles 1']})")
         expect("hello", host.run("kelson --user root:secret get /app/greeting"))
         expect("permission denied", host.attempt("kelson --user app:secret put /other value")[1])
         expect("user name is empty", host.attempt("kelson get /app/greeting")[1])
@@ -272,10 +275,10 @@ def test_reach_production(site):
 
 @pytest.mark.ci
 def test_inspect_the_cluster(site):
-    metrics, readiness = blocks("monitoring.md")["Monitoring 1"].splitlines()
+    metrics, readiness = BLOCKS["Metrics and probes 1"].splitlines()
     expect("kelson_build_info", site.workstation.run(metrics))
     assert site.workstation.run(f"{readiness} 2> /dev/null").strip() == "ok"
-    doctor, status, serve = blocks("status.md")["Status page and doctor 1"].splitlines()
+    doctor, status, serve = BLOCKS["Monitoring 1"].splitlines()
     expect("Faults: 0.", site.workstation.run(doctor))
     expect("leader", site.workstation.run(status))
     with running(site.workstation, serve) as log:
@@ -283,6 +286,33 @@ def test_inspect_the_cluster(site):
         url = re.search(r"http://127\S+", log.read_text())[0]
         assert len(json.loads(site.workstation.run(f"curl -sSf {url}/json"))["members"]) == len(site.hosts)
     site.finish()
+
+
+@pytest.mark.release
+def test_check_the_backups(site):
+    expect("revisions", site.follow("Check that it works 1"))
+    expect("damaged files: 0, gaps: 0", site.follow("Check that it works 2"))
+    expect("CREATE\t/app/secret\troot", site.follow("Find out who changed a key 1"))
+    expect("TOTAL KEYS", site.follow("Take a snapshot 1"))
+    expect("/app/", site.follow("Quota 1"))
+    site.follow("Schedule snapshots 1")
+    for host in site.hosts:
+        eventually("an encrypted snapshot", lambda host=host: host.attempt("ls /var/lib/kelson/backups/*.db.zst.age")[0] == 0)
+    site.workstation.run("rm backup.db; kelson cluster apply . --set ETCD_AUTO_BACKUP_DIR=")
+    for host in site.hosts:
+        host.run("rm -r /var/lib/kelson/backups")
+    site.finish()
+
+
+@pytest.mark.release
+def test_create_a_user_for_patroni(site):
+    site.workstation.run("PASSWORD=secret")
+    site.follow("Patroni 1")
+    as_patroni = "--cert patroni.crt --key patroni.key --user patroni:secret"
+    site.workstation.run(f"kelson put /service/leader a {as_patroni}")
+    expect("permission denied", site.fails(f"kelson get /app/greeting {as_patroni}"))
+    # A later rotation of the CAs would wait for this client, so the other procedures cannot reuse this cluster.
+    site.check()
 
 
 @pytest.mark.release
@@ -368,6 +398,7 @@ def test_change_a_setting_while_members_are_down(site):
     expect("ETCD_QUOTA_BACKEND_BYTES", site.fails("kelson cluster apply . --set ETCD_QUOTA_BACKEND_BYTES=8gigs"))
     expect("add a unit", site.fails("kelson cluster apply . --set ETCD_QUOTA_BACKEND_BYTES=8"))
     site.follow("Change a setting 1")
+    expect("nothing to change", site.follow("Sizing 1"))
     expect("nothing to change", site.follow("Upgrade 1"))
     site.finish()
 
@@ -400,8 +431,8 @@ def test_put_keys_back(site):
     site.workstation.run("kelson snapshot save nightly.db; kelson del /app/greeting")
     site.put("greeting-2")
     expect("created 1 keys", site.follow("Put keys back 1"))
-    from_archive = "From the archive 1", "From the archive 2"
-    from_snapshot = "From a new snapshot 1", "From a new snapshot 2"
+    from_archive = "Undo a change 1", "Put keys back 2"
+    from_snapshot = "Undo without an archive 1", "Put keys back 3"
     for history, put_back in (from_archive, from_snapshot):
         site.workstation.run("kelson del /app/ --prefix")
         deleted = site.revision()
@@ -416,14 +447,21 @@ def test_put_keys_back(site):
 
 @pytest.mark.release
 def test_undo_changes(site):
-    """The first block selects a period and a user that have no changes here, so the test puts in its own."""
+    """The block with `--by` selects a period and a user that have no changes here, so the test puts in its own."""
     site.workstation.run("kelson put /app/greeting wrong --cert app.crt --key app.key; kelson put /app/stray value --cert app.crt --key app.key")
     last = site.revision()
     site.wait_for_archive("/app/stray")
-    plan = BLOCKS["Undo a change 1"].replace("deployer --since '10m ago' --until '5m ago'", f"app --from-revision {last - 1}")
+    plan = BLOCKS["Undo a change 3"].replace("deployer --since '10m ago' --until '5m ago'", f"app --from-revision {last - 1}")
     expect("would create 0 keys, replace 1 and delete 1", site.workstation.run(plan))
     site.workstation.run(f"kelson snapshot save incident.db; FIRST={last - 1} LAST={last}")
-    site.follow("Undo without an archive 1")
+    site.follow("Undo without an archive 2")
+
+    site.workstation.run("kelson del /app/ --prefix")
+    deleted = site.revision()
+    eventually("the deletion in the archive", lambda: f"{deleted}\tDELETE" in site.follow("Undo a change 1"))
+    site.workstation.run(f"FIRST={deleted} LAST={deleted}")
+    expect(f"would create {len(site.written)} keys", site.follow("Undo a change 2"))
+    expect(f"created {len(site.written)} keys", site.workstation.run(f"{BLOCKS['Undo a change 2'].strip()} --apply"))
 
     def put_object(key: str, kind: str, **metadata: str) -> None:
         site.workstation.run(f"kelson put /registry/{key} '{json.dumps({'apiVersion': 'v1', 'kind': kind, 'metadata': metadata})}'")
@@ -433,7 +471,7 @@ def test_undo_changes(site):
     put_object("namespaces/shop", "Namespace", name="shop", deletionTimestamp="2026-03-08T09:00:00Z")
     site.workstation.run("kelson del /registry/configmaps/shop/prices; kelson del /registry/namespaces/shop; kelson put /after/shop value")
     site.wait_for_archive("/after/shop")
-    site.follow("Undo the deletion of a namespace 1")
+    site.follow("Kubernetes objects 1")
     objects = site.workstation.run("kelson get /registry/ --prefix; kelson del /registry/ --prefix; rm incident.db")
     assert "prices" in objects and "deletionTimestamp" not in objects, objects
     site.finish()
@@ -447,7 +485,7 @@ def test_lose_a_member(site):
     site.doctor_reports("Member m3 is unreachable")
     assert lost.attempt("systemctl start kelson")[0], "a member without its data has started"
     expect_quoted("has already been bootstrapped", site.follow("A member is down 1", lost))
-    site.follow("Replace a member 1")
+    site.follow("Replace the member 1")
     site.check()
     lost.run("mkdir /var/lib/wal; touch /var/lib/wal/log; echo ETCD_WAL_DIR=/var/lib/wal >> /etc/kelson/kelson.env")
     site.follow("Replace a member by hand 1", lost)
@@ -461,21 +499,22 @@ def test_lose_the_quorum(site):
     *lost, survivor = site.hosts
     site.put("before-the-loss")
     site.check()
-    refusal = site.fails(BLOCKS["The quorum is lost 1"])
+    expect("the cluster has a quorum, so there is nothing to force", refusal := site.fails(BLOCKS["The quorum is lost 1"]))
+    expect("apply . --dry-run' shows what its members need. Nothing was changed", refusal)
     for host in lost:
         host.lose_disk()
     site.doctor_reports("The cluster has no leader")
     # Two empty members are a majority. They must not serve.
     for host in lost:
         host.run("systemctl start --no-block kelson")
-    expect_shown("recovery/lost-quorum.md", refusal + site.follow("The quorum is lost 1"))
+    expect_shown("recovery/lost-quorum.md", site.follow("The quorum is lost 1"))
     site.check()
 
     for host in lost:
         host.lose_disk()
-    assert re.search(r"last T\d+-\d+", site.follow("Force a cluster by hand 1", survivor))
+    assert re.search(r"last T\d+-\d+", site.follow("Force a new cluster 1", survivor))
     site.follow("Force a survivor again 1", survivor)
-    site.follow("Force a cluster by hand 2", survivor)
+    site.follow("Force a new cluster 2", survivor)
     site.put("alone")
     for host in lost:
         replace_by_hand(site, host, removes=False)
@@ -511,12 +550,12 @@ def test_restore_from_copies(site):
         host.run("systemctl stop kelson; cp -a /var/lib/kelson /var/lib/copy; systemctl start kelson")
     site.workstation.run("kelson put /app/after-the-copies 1")
     seen = site.revision()
-    revision = site.follow("Restore all members from copies 2").split()[-1]
+    revision = site.follow("Restore a snapshot 1").split()[-1]
     for host in site.hosts:
         host.run(f"systemctl stop kelson; rm -r /var/lib/kelson; mv /var/lib/copy /var/lib/kelson; NEW_REVISION={revision}")
-    assert len(re.findall(r"last T\d+-\d+", site.follow("Restore all members from copies 1"))) == len(site.hosts)
-    site.follow("Restore all members from copies 3")
-    site.follow("Restore all members from copies 4")
+    assert len(re.findall(r"last T\d+-\d+", site.follow("Restore from disk snapshots 1"))) == len(site.hosts)
+    site.follow("Restore from disk snapshots 2")
+    site.follow("Restore from disk snapshots 3")
     assert site.revision() >= int(revision) > seen
     site.finish()
 
@@ -573,7 +612,7 @@ def test_move_all_machines(site):
 def test_start_over_with_ipv6(site):
     for number, host in [*enumerate(site.hosts, 1), (100, site.workstation)]:
         host.run(f"ip address add fd00::{number}/64 dev eth0 nodad")
-    create, apply = BLOCKS["Create the cluster 1"].replace("10.0.0.", "fd00::").splitlines()[1:]
+    create, apply = BLOCKS["Create the cluster 1"].replace("10.0.0.", "fd00::").splitlines()
     site.workstation.run(f"mkdir ~/ipv6; cd ~/ipv6; {create}")
     first = site.hosts[0]
     settings = first.run("sha256sum /etc/kelson/*")

@@ -15,7 +15,7 @@ def page_text(page: str) -> str:
 
 
 def blocks(*pages: str) -> dict[str, str]:
-    """Returns each shell block of `pages` and their subpages by its heading and its number below that heading, as in `Replace a member 2`."""
+    """Returns each shell block of `pages` and their subpages by its heading and its number below that heading, as in `Restore the cluster 2`."""
     found, heading, number = {}, "", 0
     for title, language, script in HEADING_OR_BLOCK.findall("".join(map(page_text, pages))):
         if title:

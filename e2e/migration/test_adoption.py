@@ -130,7 +130,7 @@ def test_machines_that_the_playbook_has_rebuilt_join_again(lab):
     pid = m1.member_pid()
     for command in (LEAVE, layout.adopt):
         layout.fails(command, "m3: its etcd was not part of the migration")
-    layout.fails("kelson cluster recover prod --yes", "rebuilt-host.md")
+    layout.fails("kelson cluster recover prod --yes", "migration-by-hand.md#a-host-was-rebuilt-with-etcd")
     assert m1.member_pid() == pid
     for host in (m2, m3):
         host.run(f"systemctl stop etcd; mv {layout.data_dir}/member /srv")
@@ -248,7 +248,7 @@ def test_the_way_back_spares_a_cluster_that_serves_and_rescues_one_that_does_not
         host.run("systemctl stop etcd")
     for command in ("recover prod", "restore prod prod/before-kelson.db"):
         layout.fails(f"kelson cluster {command} --yes", "'kelson cluster leave prod' is unfinished")
-    layout.fails(LEAVE, "member-left-behind.md")
+    layout.fails(LEAVE, "migration-by-hand.md#a-member-stays-behind")
     layout.serves("etcd", m1, m2)
 
     layout.run(f"kelson member remove m3; until kelson member add m3 --peer-urls {layout.url(m3, 2380)}; do sleep 1; done")
@@ -268,7 +268,7 @@ def test_the_last_machine_of_an_interrupted_way_back_has_the_data(lab):
     layout.interrupt(LEAVE, "==> Start etcd")
     for host in (m2, m3):
         host.power_off()
-    layout.fails(LEAVE, "lost-host.md")
+    layout.fails(LEAVE, "migration-by-hand.md#a-host-is-lost")
     layout.run("rm prod/unfinished.json")
     layout.fails("kelson cluster recover prod --without m2,m3 --yes", "docs/migration.md")
     m1.run("echo ETCD_FORCE_NEW_CLUSTER=true >> /etc/etcd.env; rm -f /etc/systemd/system/etcd.service.d/kelson.conf; systemctl restart etcd")
@@ -347,7 +347,7 @@ def test_a_single_member_moves_and_returns(lab):
 def test_a_cluster_that_the_script_has_moved_can_leave(lab):
     """One member keeps etcd's user, and the workstation has no directory."""
     layout = Debian(lab)
-    move, go_back = (blocks("migration.md")[f"kelson-move {number}"].splitlines() for number in (1, 2))
+    move, go_back = (blocks("migration-by-hand.md")[f"kelson-move {number}"].splitlines() for number in (1, 2))
     for host in layout.members:
         install_by_hand(host, kelson())
         host.install(ROOT / "deploy/systemd/kelson-move", "/usr/local/bin/kelson-move")

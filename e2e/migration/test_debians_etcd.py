@@ -33,7 +33,7 @@ def test_the_script_moves_a_member_whose_package_is_updated_and_purged(lab):
 
     def follow(block, flags=""):
         """Runs each command of a block twice, because each must be safe to repeat."""
-        commands = "".join(f"{line} {flags}\n" * 2 for line in blocks("migration.md")[block].splitlines())
+        commands = "".join(f"{line} {flags}\n" * 2 for line in blocks("migration-by-hand.md")[block].splitlines())
         return host.run(f"DATA_DIR={layout.data_dir} WAL_DIR=\n{commands}")
 
     expect("The checks passed", follow("kelson-move 1", "--check"))

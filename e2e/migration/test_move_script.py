@@ -207,7 +207,7 @@ def test_mistakes_are_refused_while_kelson_serves(moved):
 
 
 def test_the_recovery_page_finds_the_wal(moved):
-    expect("last T", moved.run(blocks("recovery.md")["Force a cluster by hand 1"]))
+    expect("last T", moved.run(blocks("by-hand.md")["Force a new cluster 1"]))
     moved.run("systemctl start kelson")
     moved.serves("kelson")
 

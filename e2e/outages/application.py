@@ -32,7 +32,7 @@ from e2e.outages.trial import perform
 FAULT_SECONDS = 30
 # The application runs for this long before the fault, and after it.
 BEFORE_SECONDS, AFTER_SECONDS = 3, 10
-# What docs/guarantees.md promises while a minority is sick.
+# What docs/reference/guarantees.md promises while a minority is sick.
 FAILING_SECONDS, SILENCE_SECONDS = 2, 6
 SLOW_SECONDS = 1
 # A waiter's write can wait on the sick member for the request timeout of 7 s, and its watch can then be silent too.

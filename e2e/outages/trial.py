@@ -38,7 +38,7 @@ RECOVERY_SECONDS = 30
 NOTABLE_LAG_SECONDS = 0.3
 # A step whose wait has this length is a lasting fault, in which the doctor is run.
 LASTING_SECONDS = 7
-# Time after the last of repeated faults in which an election may still begin. Source: docs/guarantees.md.
+# Time after the last of repeated faults in which an election may still begin. Source: docs/reference/guarantees.md.
 SETTLE_SECONDS = 5
 
 

@@ -25,7 +25,7 @@ def test_a_packaged_cluster_is_upgraded_one_host_at_a_time(lab):
     for host in site.hosts:
         dpkg.install(host, package_of_release(version_of(released), released))
     expect("Checked m1, m2, m3.", site.run("kelson cluster apply . --yes"))
-    archive = blocks("production.md")["Turn on the archive 1"].replace("cluster apply", "cluster apply --yes")
+    archive = blocks("backup.md")["Turn on the archive 1"].replace("cluster apply", "cluster apply --yes")
     bucket = Bucket(lab, archive)
     for host in lab.hosts.values():
         bucket.introduce(host)

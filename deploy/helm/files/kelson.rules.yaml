@@ -1,4 +1,9 @@
-# Kelson's alert rules. They need no others, and take one scrape job for one cluster. See docs/monitoring.md#what-to-alert-on.
+# Kelson's alert rules. They need no others, and take one scrape job for one cluster. See docs/monitoring.md#alerts.
+#
+# To turn each runbook_url into a link, put the address of the manual before its path.
+# The rules remember a cluster for a day, so silence KelsonQuorumLost for a job that you retire or rename.
+# Shorten the 28 days of KelsonCertificateExpiresSoon if your certificates are issued for less than that.
+# No rule watches etcd_debugging_mvcc_slow_watcher_total, which stays above 0 while watchers do not keep up.
 groups:
   - name: kelson-availability
     # A metric with one of etcd's names is joined with `kelson_build_info`, so that these rules ignore etcd's members.
@@ -79,7 +84,7 @@ groups:
         annotations:
           summary: The leader keeps failing.
           description: '{{ $labels.job }} has had {{ $value }} unplanned elections in 15 minutes. Check the disks, CPU limits and links of the former leaders, which `kelson status` lists.'
-          runbook_url: docs/operations.md#when-a-leader-steps-down
+          runbook_url: docs/recovery.md#slow-requests-and-frequent-elections
       - alert: KelsonMemberRestarting
         expr: |
           changes(process_start_time_seconds[30m]) >= 4
@@ -140,7 +145,7 @@ groups:
         annotations:
           summary: The member has missed two scheduled backups.
           description: '{{ $labels.instance }} has no recent backup. Search its log for "scheduled backup failed".'
-          runbook_url: docs/backup.md#schedule-backups
+          runbook_url: docs/backup.md#schedule-snapshots
       - alert: KelsonArchiveTooOld
         # One member that reaches the archive is enough. Members without --archive-url report 0.
         expr: min by (job) (kelson_archive_age_seconds > 0) > 300
@@ -150,7 +155,7 @@ groups:
         annotations:
           summary: The newest changes cannot be restored from the archive.
           description: 'The archive of {{ $labels.job }} is {{ $value | humanizeDuration }} old. Search the logs for "cannot use the archive".'
-          runbook_url: docs/archive.md#failures-and-gaps
+          runbook_url: docs/reference/buckets.md#failures-and-gaps
       - alert: KelsonArchiveGap
         expr: increase(kelson_archive_gaps_total[1h]) > 0
         labels:
@@ -158,7 +163,7 @@ groups:
         annotations:
           summary: Some recent times cannot be restored from the archive.
           description: '{{ $labels.instance }} has ended a gap with a new base. `kelson archive list` shows it.'
-          runbook_url: docs/archive.md#failures-and-gaps
+          runbook_url: docs/reference/buckets.md#failures-and-gaps
       - alert: KelsonArchiveUpkeepFailing
         expr: max by (job, task) (kelson_archive_upkeep_failing) > 0
         for: 15m
@@ -167,7 +172,7 @@ groups:
         annotations:
           summary: The archive grows without bound, or gets no new base.
           description: 'The task {{ $labels.task }} keeps failing in the archive of {{ $labels.job }}. `kelson doctor` shows the error.'
-          runbook_url: docs/archive.md#failures-and-gaps
+          runbook_url: docs/reference/buckets.md#failures-and-gaps
       - alert: KelsonBackupsOfAnotherHistory
         expr: kelson_backup_other_history_files > 0
         for: 15m
@@ -176,7 +181,7 @@ groups:
         annotations:
           summary: The member's data is not that of its earlier backups.
           description: '{{ $labels.instance }} was restored, or runs on an empty or old data directory. Check its volume, and delete the earlier backups when you no longer need them.'
-          runbook_url: docs/backup.md#backups-of-another-history
+          runbook_url: docs/backup.md#schedule-snapshots
       - alert: KelsonQuotaNearlyUsed
         # The quota counts the bytes in use, and not the size of the file.
         expr: |
@@ -188,7 +193,7 @@ groups:
         annotations:
           summary: The data takes more than 80% of the quota.
           description: '{{ $labels.instance }} will refuse writes at the quota. Delete keys and then compact. `kelson doctor` names the largest prefix.'
-          runbook_url: docs/operations.md#quota
+          runbook_url: docs/sizing.md#quota
       - alert: KelsonPrefixQuotaNearlyUsed
         expr: kelson_prefix_quota_used_ratio >= 0.8
         for: 10m
@@ -214,7 +219,7 @@ groups:
         annotations:
           summary: Requests are refused for lack of response memory.
           description: '{{ $labels.instance }} has clients that request large responses faster than they read them.'
-          runbook_url: docs/fairness.md#response-memory
+          runbook_url: docs/reference/limits.md
       - alert: KelsonConnectionsNearLimit
         expr: kelson_listener_connections / kelson_listener_connections_limit > 0.9
         for: 5m
@@ -223,7 +228,7 @@ groups:
         annotations:
           summary: A listener has used 90% of its connections.
           description: '{{ $labels.instance }} will close new connections on its {{ $labels.listener }} listener. Raise its file descriptor limit.'
-          runbook_url: docs/operations.md#file-descriptors
+          runbook_url: docs/reference/limits.md
       - alert: KelsonTLSHandshakesFailing
         expr: rate(kelson_tls_rejected_connections_total{endpoint="peer"}[5m]) > 0
         for: 15m
@@ -232,7 +237,7 @@ groups:
         annotations:
           summary: Peer TLS handshakes keep failing.
           description: '{{ $labels.instance }} rejects a peer. Its log names the cause, such as an expired certificate.'
-          runbook_url: docs/operations.md#members-cannot-open-new-connections
+          runbook_url: docs/recovery.md#members-cannot-open-new-connections
       - alert: KelsonLogLinesDropped
         expr: increase(kelson_log_dropped_lines_total[10m]) > 0
         for: 1m
@@ -264,7 +269,7 @@ groups:
         annotations:
           summary: A new member has not caught up.
           description: '{{ $labels.instance }} knows a member that was added and does not vote yet. Start it, or remove it.'
-          runbook_url: docs/membership.md#adding-a-member
+          runbook_url: docs/changes.md#add-a-member
       - alert: KelsonFeatureLevelHeldBack
         expr: kelson_cluster_feature_level < 4
         for: 1h
@@ -273,7 +278,7 @@ groups:
         annotations:
           summary: An upgrade is unfinished.
           description: '{{ $labels.instance }} is at feature level {{ $value }}. Start enough members for a quorum, and upgrade every member.'
-          runbook_url: docs/upgrades.md#feature-levels
+          runbook_url: docs/changes.md#upgrade
       - alert: KelsonCheckpointsSlow
         expr: histogram_quantile(0.99, rate(kelson_disk_checkpoint_duration_seconds_bucket[5m])) > 4
         for: 10m
@@ -282,7 +287,7 @@ groups:
         annotations:
           summary: Checkpoints take more than 4 s.
           description: '{{ $labels.instance }} has a disk that is too slow for its writes.'
-          runbook_url: docs/operations.md#disk-latency
+          runbook_url: docs/sizing.md#cpu-disk-and-network
       - alert: KelsonDiskSlow
         # The median reveals a disk that delays every write.
         expr: |
@@ -294,7 +299,7 @@ groups:
         annotations:
           summary: The median fsync takes 100 ms or more.
           description: '{{ $labels.instance }} has a slow disk. Stop other I/O on it, or move the member to a faster disk.'
-          runbook_url: docs/operations.md#disk-latency
+          runbook_url: docs/sizing.md#cpu-disk-and-network
       - alert: KelsonDiskStalled
         # The status page reports a stall sooner. One that ends within 10 s needs no operator.
         expr: kelson_disk_stall_seconds > 10
@@ -303,7 +308,7 @@ groups:
         annotations:
           summary: The WAL or the database has made no progress for 10 s.
           description: '{{ $labels.instance }} cannot write its {{ $labels.part }}. Check the device and the kernel log, and replace the member if the disk does not recover.'
-          runbook_url: docs/recovery/replace-member.md
+          runbook_url: docs/recovery/member-down.md#replace-the-member
       - alert: KelsonDiskNearlyFull
         # Less than 10% of the disk is free, but the threshold is at least 256 MiB and at most 10 GiB.
         expr: kelson_disk_free_bytes < clamp(kelson_disk_size_bytes / 10, 256 * 2^20, 10 * 2^30)
@@ -313,7 +318,7 @@ groups:
         annotations:
           summary: The disk is nearly full.
           description: '{{ $labels.instance }} has {{ $value | humanize1024 }}B free. Delete other files, compact, or enlarge the disk.'
-          runbook_url: docs/operations.md#when-space-runs-short
+          runbook_url: docs/recovery/quota.md#a-disk-is-full
       - alert: KelsonDiskFull
         expr: kelson_disk_free_bytes < 64 * 2^20
         labels:
@@ -321,7 +326,7 @@ groups:
         annotations:
           summary: The disk has no space for another WAL segment.
           description: '{{ $labels.instance }} stops when a write fails. Delete other files, compact, or enlarge the disk.'
-          runbook_url: docs/operations.md#when-space-runs-short
+          runbook_url: docs/recovery/quota.md#a-disk-is-full
       - alert: KelsonOneWayLink
         # Both ends may report a link.
         expr: max without (instance, pod) (kelson_network_one_way_link) > 0
@@ -331,7 +336,7 @@ groups:
         annotations:
           summary: Two members can connect in only one direction.
           description: 'Member {{ $labels.To }} cannot dial member {{ $labels.From }}. Check the peer URL and the certificate of the latter, and the firewall and DNS between them.'
-          runbook_url: docs/operations.md#members-cannot-open-new-connections
+          runbook_url: docs/recovery.md#members-cannot-open-new-connections
       - alert: KelsonCertificateExpiresSoon
         expr: kelson_tls_certificate_expiry_timestamp_seconds - time() < 28 * 86400
         for: 15m
@@ -340,7 +345,7 @@ groups:
         annotations:
           summary: A certificate or CA expires within 28 days.
           description: '{{ $labels.instance }} needs a renewed certificate for --{{ $labels.flag }}.'
-          runbook_url: docs/security.md#rotating-certificates
+          runbook_url: docs/by-hand.md#rotate-certificates
       - alert: KelsonClientCertificateExpiresSoon
         expr: kelson_tls_client_certificate_expiry_timestamp_seconds - time() < 28 * 86400
         for: 15m
@@ -349,7 +354,7 @@ groups:
         annotations:
           summary: The certificate of a client expires within 28 days, or has expired.
           description: 'After the expiry, that client cannot connect to {{ $labels.instance }} again. Run kelson doctor, which names it.'
-          runbook_url: docs/status.md#certificates
+          runbook_url: docs/changes.md#renew-the-certificates
       - alert: KelsonCertificateExpired
         expr: kelson_tls_certificate_expiry_timestamp_seconds < time()
         labels:
@@ -357,4 +362,4 @@ groups:
         annotations:
           summary: A certificate or CA has expired.
           description: '{{ $labels.instance }} fails new TLS handshakes until the certificate for --{{ $labels.flag }} is renewed.'
-          runbook_url: docs/security.md#rotating-certificates
+          runbook_url: docs/by-hand.md#rotate-certificates

@@ -1,5 +1,5 @@
 {{/*
-A warning if persistence.size is below the smallest volume for the quota, by the formula of docs/operations.md. It is no error,
+A warning if persistence.size is below the smallest volume for the quota, by the formula of docs/sizing.md. It is no error,
 because a StatefulSet cannot change the size of its claims, and tools that run `helm template` render an upgrade as an installation.
 A quota or a size that is not a plain decimal number is left to the members' own check.
 */}}

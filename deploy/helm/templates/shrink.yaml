@@ -5,6 +5,12 @@ joined in between.
 
 A rollback runs the hooks that were rendered for its revision, and Argo CD renders without the cluster. So only the hook before an
 upgrade uses `lookup`, and all of them can do with the ConfigMap.
+
+The hook checks once, not before each pod. It exists because Kubernetes without the feature gate MaxUnavailableStatefulSet replaces
+pods from the highest ordinal down, and stops a healthy pod even if one with a lower ordinal is down. With that gate, which is on from
+1.37, Kubernetes first replaces the outdated pods that are not ready, and the others only while all pods are ready. The hook always
+assumes the first order, so it can refuse an upgrade that would be safe. If it reaches no member, it takes the cluster for down, and
+lets the update proceed.
 */}}
 {{- $name := include "kelson.name" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kelson.set" .) }}

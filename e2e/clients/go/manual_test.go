@@ -164,7 +164,8 @@ func TestExamplesOfTheManualWorkWithTheSecuredCluster(t *testing.T) {
 		oneAddress := fmt.Sprintf("[]string{%q}", s.local.Replace("https://127.0.0.1:2379"))
 		program := s.build("proxied", regexp.MustCompile(`\[\]string\{.*\}`).ReplaceAllString(example, oneAddress))
 		statistics := listeners(t, 1)[0]
-		s.spawn(nil, "haproxy", "-db", "-f", s.write("haproxy.cfg", "global\n maxconn 100\n stats socket "+statistics+"\n"+s.block("text")))
+		configuration := s.local.Replace(string(must(os.ReadFile("../../../deploy/haproxy/kelson.cfg"))(t)))
+		s.spawn(nil, "haproxy", "-db", "-f", s.write("haproxy.cfg", "global\n maxconn 100\n stats socket "+statistics+"\n"+configuration))
 		// A server counts as up before its first check.
 		for ctx := within(t); passedChecks(statistics) < members; time.Sleep(100 * time.Millisecond) {
 			check(t, ctx.Err())

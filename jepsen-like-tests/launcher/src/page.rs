@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 /// The code blocks of one language in a Markdown page.
 ///
-/// A block is named by its heading and its number below that heading, as in `Restore a cluster 2`.
+/// A block is named by its heading and its number below that heading, as in `Restore a snapshot 2`.
 #[derive(Debug)]
 pub struct Page {
     blocks: Vec<Block>,
@@ -39,6 +39,16 @@ impl Page {
             }
         }
         Self { blocks }
+    }
+
+    /// Returns the section of `markdown` below the second-level `heading`, with that heading and its
+    /// subsections. Several tests share a page this way, and each can still check that it ran all of its
+    /// blocks.
+    pub fn section<'a>(markdown: &'a str, heading: &str) -> &'a str {
+        let start = markdown.find(&format!("\n## {heading}\n"));
+        let start = start.unwrap_or_else(|| panic!("the page has no section {heading:?}"));
+        let rest = &markdown[start + 1..];
+        rest.split_once("\n## ").map_or(rest, |(section, _)| section)
     }
 
     /// Returns the text of the block `name`, without its indentation.

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::cluster::Cluster;
 
 /// Time after the last fault in which an election may still begin. Connections return and health reports
-/// arrive in this time. Source: the bound on the first write after a fault, in `docs/guarantees.md`.
+/// arrive in this time. Source: the bound on the first write after a fault, in
+/// `docs/reference/guarantees.md`.
 pub(super) const RECOVERY: Duration = Duration::from_secs(5);
 
 /// Returns the highest term of a running member.

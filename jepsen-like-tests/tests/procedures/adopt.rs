@@ -1,4 +1,4 @@
-//! `docs/migration/by-hand.md`, "Migrate by hand".
+//! `docs/migration-by-hand.md`, "Migrate by hand".
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `docs/recovery/disk-snapshots.md`. Deleting `member/incarnations`, as releases before
+//! `docs/by-hand.md`, "Restore from disk snapshots". Deleting `member/incarnations`, as releases before
 //! 0.4.0 need, is tested beside `--restored`.
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -305,7 +305,7 @@ impl Drill {
         Ok(members.iter().find(|listed| listed.peer_ur_ls == urls).map(|listed| listed.id))
     }
 
-    /// Replaces a stopped member by a new one, through `via`, as in `docs/recovery/replace-member.md`.
+    /// Replaces a stopped member by a new one, through `via`, as in `docs/by-hand.md`.
     pub async fn replace(&mut self, member: usize, via: usize) {
         self.remove(member, via).await;
         self.add(member, via).await;

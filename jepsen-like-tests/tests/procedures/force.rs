@@ -1,4 +1,4 @@
-//! `docs/recovery/force-new-cluster.md`, "Force a cluster by hand".
+//! `docs/by-hand.md`, "Force a new cluster".
 
 use crate::procedures::drill::{ALL, Drill, REMOVED, seeds};
 

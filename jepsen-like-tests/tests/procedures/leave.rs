@@ -1,4 +1,4 @@
-//! `docs/migration.md`, "Roll back to etcd" and "Undo the adoption".
+//! `docs/migration-by-hand.md`, "Roll back by hand" and "Undo the adoption".
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! `docs/recovery/replace-member.md`, "Replace a member", by hand and with `--self-heal`.
+//! `docs/by-hand.md`, "Replace a member by hand" and "Self-healing".
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `docs/backup.md`, "Restore a cluster" and "Export from a stopped member".
+//! `docs/by-hand.md`, "Restore a snapshot" and "Export from a stopped member".
 
 use std::path::Path;
 use std::process::Output;

@@ -17,6 +17,10 @@
 //! Nothing is installed in the host process: no signal handler, logger, panic hook, allocator or resource
 //! limit. `ETCD_*` variables are not read. Members log to the host's global [`tracing`] subscriber, if it has
 //! one.
+//!
+//! Depend on this crate with `default-features = false`, which saves build time by leaving out the `kelson`
+//! program's commands and its allocator. `examples/embed` is a complete package that uses the `etcd-client`
+//! crate, and restarts a member.
 
 mod member;
 mod port;

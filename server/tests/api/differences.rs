@@ -1,5 +1,5 @@
 //! Where Kelson answers differently from etcd on purpose, as far as these tests meet it. A test may expect
-//! two answers only by naming an entry here; `docs/etcd-compat.md` tells users the same.
+//! two answers only by naming an entry here; `docs/reference/differences.md` tells users the same.
 
 use std::process::Command;
 use std::sync::OnceLock;

@@ -1,4 +1,4 @@
-//! What one greedy or broken client can cost the others: `docs/fairness.md`.
+//! What one greedy or broken client can cost the others: `docs/reference/limits.md`.
 
 use std::time::Duration;
 

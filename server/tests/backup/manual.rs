@@ -1,5 +1,5 @@
-//! Runs the shell blocks of `docs/backup.md` and of the migration pages, in order, on a cluster of three.
-//! One member has a separate WAL directory. Each step that changes a member is done twice.
+//! Runs the shell blocks of the manual's sections on snapshots and of its migration pages, in order, on a
+//! cluster of three. One member has a separate WAL directory. Each step that changes a member is done twice.
 
 use std::path::Path;
 use std::process::Command;
@@ -44,7 +44,7 @@ impl Runbook {
     /// Sets `$NEW_REVISION` by the manual's command, which has a resolution of 1 s.
     async fn choose_revision(&mut self, members: &[Member]) {
         let later = eventually("a later revision", async || {
-            let revision = number_after(&self.run("Restore a cluster 1", &members[..1]), "");
+            let revision = number_after(&self.run("Restore a snapshot 1", &members[..1]), "");
             (revision > self.new_revision).then_some(revision)
         });
         self.new_revision = later.await;
@@ -94,7 +94,14 @@ async fn stop_all(members: &mut [Member]) {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn back_up_and_restore() {
-    let mut runbook = Runbook::new(include_str!("../../../docs/backup.md"));
+    let mut runbook = Runbook::new(
+        &[
+            Page::section(include_str!("../../../docs/backup.md"), "Take a snapshot"),
+            Page::section(include_str!("../../../docs/sizing.md"), "Quota"),
+            Page::section(include_str!("../../../docs/by-hand.md"), "Restore a snapshot"),
+        ]
+        .concat(),
+    );
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
     members[0].wal_dir = Some(scratch.path().join("wal"));
@@ -103,11 +110,11 @@ async fn back_up_and_restore() {
     client.fill(1).await;
     let saved = client.keys_at(0).await;
     assert!(runbook.run("Take a snapshot 1", &members[1..2]).contains("TOTAL KEYS"));
-    assert!(runbook.run("Inspect a snapshot 1", &members[1..2]).contains("\nbulk/0/ "));
+    assert!(runbook.run("Quota 1", &members[1..2]).contains("\nbulk/0/ "));
     client.put("after", b"the backup", 0).await;
     stop_all(&mut members).await;
     runbook.choose_revision(&members).await;
-    runbook.run_twice("Restore a cluster 2", &members);
+    runbook.run_twice("Restore a snapshot 2", &members);
     start_all(&mut members, &kelson(), &[]).await;
     let client = Client::of(&members[0]).await;
     assert_eq!(client.keys_at(0).await, saved);
@@ -142,10 +149,10 @@ async fn back_up_and_restore() {
     stop_all(&mut members).await;
     let exported = runbook.run("Export from a stopped member 1", &members);
     assert!(exported.contains(&format!("revision {seen}")) && !exported.contains("warning"));
-    let kept = runbook.run("Export from a renamed directory 1", &members);
+    let kept = runbook.run("Export from a stopped member 2", &members);
     assert!(kept.matches("exported revision").count() == 3 && !kept.contains("warning"));
     runbook.choose_revision(&members).await;
-    runbook.run("Users and passwords 1", &members[..1]);
+    runbook.run("Keep the present passwords 1", &members[..1]);
     runbook.page.assert_all_used();
 }
 
@@ -154,8 +161,7 @@ async fn back_up_and_restore() {
 async fn move_from_etcd_and_back() {
     let mut runbook = Runbook::new(concat!(
         include_str!("../../../docs/migration.md"),
-        include_str!("../../../docs/migration/by-hand.md"),
-        include_str!("../../../docs/migration/shadow.md"),
+        include_str!("../../../docs/migration-by-hand.md"),
     ));
     let scratch = tempfile::tempdir().unwrap();
     let mut members = cluster::<3>(scratch.path(), "m");
@@ -210,13 +216,7 @@ async fn move_from_etcd_and_back() {
     start_all(&mut members, &etcd("etcd"), &[]).await;
     assert_eq!(state(&members[0]).await, original);
     // These need hosts, so they are left to the tests in `e2e/migration/`.
-    for name in [
-        "Migrate from etcd 1",
-        "Settings and backups from the start 1",
-        "With kubeadm 1",
-        "kelson-move 1",
-        "kelson-move 2",
-    ] {
+    for name in ["Migrate from etcd 1", "kelson-move 1", "kelson-move 2"] {
         runbook.page.block(name);
     }
     runbook.page.assert_all_used();

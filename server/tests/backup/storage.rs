@@ -1,5 +1,5 @@
-//! Compression and encryption at rest, with real members: runs every shell block of `docs/storage.md`, and
-//! searches the files for planted text.
+//! Compression and encryption at rest, with real members: runs the shell blocks of `docs/by-hand.md`,
+//! "Encrypt the data", and searches the files for planted text.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,12 +18,12 @@ const KEY_FILE: &str = "--encryption-key-file=keys";
 const CONVERTED: &str = "converted the stored data";
 
 /// The manual's block that writes the first key.
-const FIRST_KEY: &str = "Turn it on 1";
+const FIRST_KEY: &str = "Encrypt the data 1";
 /// The manual's block that waits for the end of a conversion.
-const WAIT: &str = "Turn it on 2";
+const WAIT: &str = "Encrypt the data 2";
 
 fn manual() -> Page {
-    Page::new(include_str!("../../../docs/storage.md"), "sh")
+    Page::new(Page::section(include_str!("../../../docs/by-hand.md"), "Encrypt the data"), "sh")
 }
 
 /// Runs a shell block of the manual for `member`.
@@ -89,7 +89,8 @@ async fn encryption_is_turned_on_rotated_and_turned_off_one_member_at_a_time() {
     plant(&members[0], 120).await;
     let expected = state(&members[0]).await;
     let page = manual();
-    for (change, encrypts) in [(FIRST_KEY, true), ("Rotate the key 1", true), ("Turn it off 1", false)] {
+    for (change, encrypts) in [(FIRST_KEY, true), ("Encrypt the data 3", true), ("Encrypt the data 4", false)]
+    {
         run_block(page.block(change), &members[0]);
         for member in &mut members {
             member.stop().await;

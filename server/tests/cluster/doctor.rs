@@ -1,4 +1,4 @@
-//! `docs/status.md`: the member and the cause that `kelson doctor` names, with the errors of real
+//! `docs/monitoring.md`: the member and the cause that `kelson doctor` names, with the errors of real
 //! connections.
 
 use kelson_launcher::membership::unused_url;

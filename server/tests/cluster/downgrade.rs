@@ -27,7 +27,7 @@ async fn all_report(cluster: &Members, version: &str) {
 
 #[tokio::test]
 async fn a_downgrade_keeps_the_level_and_all_features_and_outlasts_a_restart() {
-    let page = Page::new(include_str!("../../../docs/upgrades.md"), "sh");
+    let page = Page::new(Page::section(include_str!("../../../docs/changes.md"), "Downgrade"), "sh");
     let mut cluster = Members::start_light(&kelson(), &[LENIENT]).await;
     let client = cluster.client(0);
     let endpoint = cluster.endpoint(0).to_owned();
@@ -40,7 +40,7 @@ async fn a_downgrade_keeps_the_level_and_all_features_and_outlasts_a_restart() {
         outcome(&mut shell).unwrap();
     };
     eventually("the cluster version", async || client.downgrade(Validate, "3.6").await.ok()).await;
-    follow("Going back 1");
+    follow("Downgrade 1");
     all_report(&cluster, "3.6.0").await;
     let revision = client.put("during", "the downgrade").await;
 
@@ -60,7 +60,7 @@ async fn a_downgrade_keeps_the_level_and_all_features_and_outlasts_a_restart() {
     let added = cluster.client(0).add_learner(&[&unused_url()]).await;
     added.expect("members can be changed during a downgrade");
 
-    follow("Going back 2");
+    follow("Downgrade 2");
     all_report(&cluster, "3.7.0").await;
     page.assert_all_used();
 }

@@ -95,7 +95,7 @@ async fn a_copy_that_is_forced_at_another_address_says_how_to_update_its_peer_ur
     assert_eq!(cluster.wait_for_line(1, WARNING).await["remedy"], remedy);
 }
 
-/// The steps are those of "Force a survivor again" in `docs/recovery/force-new-cluster.md`.
+/// The steps are those of "Force a survivor again" in `docs/by-hand.md`.
 #[tokio::test]
 async fn a_survivor_is_forced_a_second_time_once_its_mark_is_deleted() {
     let mut cluster = Members::start_single(&["--force-new-cluster"]).await;
@@ -103,7 +103,7 @@ async fn a_survivor_is_forced_a_second_time_once_its_mark_is_deleted() {
     cluster.add(0, 1).await;
     cluster.start_voter(1).await;
     cluster.client(0).put("k", "v").await;
-    let page = Page::new(include_str!("../../../docs/recovery/force-new-cluster.md"), "sh");
+    let page = Page::new(include_str!("../../../docs/by-hand.md"), "sh");
     let block = page.block("Force a survivor again 1");
     let block = block.replace("/var/lib/kelson", &cluster.data(0).display().to_string());
     let delete_mark = || assert!(command("sh").args(["-ec", &block]).status().unwrap().success());

@@ -1,4 +1,4 @@
-//! `docs/recovery/deleted-files.md`: files vanish under a running member.
+//! `docs/recovery/member-down.md`: files vanish under a running member.
 
 use std::fs;
 use std::path::{Path, PathBuf};

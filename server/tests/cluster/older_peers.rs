@@ -138,7 +138,10 @@ async fn a_peer_is_refused_in_both_directions_until_it_runs_the_previous_release
                 third.name, member.name
             );
             let refusal = reported(member, third, "dial_error", &both).await;
-            assert!(refusal.contains(PREVIOUS_RELEASE) && refusal.ends_with("docs/upgrades.md"), "{refusal}");
+            assert!(
+                refusal.contains(PREVIOUS_RELEASE) && refusal.ends_with("docs/changes.md#upgrade"),
+                "{refusal}"
+            );
             let answer = stand_in.dial(member).await;
             assert_eq!((answer.refusal, answer.removed, answer.incarnations), (refusal, false, None));
             cluster.client(0).put("k", release).await;

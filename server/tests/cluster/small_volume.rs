@@ -1,5 +1,5 @@
 //! A member on a real file system that is much smaller than its quota: "When space runs short" in
-//! `docs/operations.md`.
+//! `docs/reference/guarantees.md`.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -1,5 +1,5 @@
-//! `docs/commands.md`: what the commands that administer a cluster do beyond etcdctl, and how they fail.
-//! `e2e/etcdctl/test_admin.py` compares their output with that of etcdctl.
+//! `docs/reference/differences.md`: what the commands that administer a cluster do beyond etcdctl, and how
+//! they fail. `e2e/etcdctl/test_admin.py` compares their output with that of etcdctl.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -184,9 +184,9 @@ async fn the_manuals_example_frees_the_history_and_can_be_repeated() {
     let cluster = cluster(1, &[]).await;
     let client = cluster.client(0);
     let (old, current) = (client.put("k", "old").await, client.put("k", "new").await);
-    let page = Page::new(include_str!("../../../docs/commands.md"), "sh");
+    let page = Page::new(include_str!("../../../docs/reference/differences.md"), "sh");
     for _ in 0..2 {
-        let printed = shell(page.block("Administer a cluster 1"), cluster.endpoint(0)).unwrap();
+        let printed = shell(page.block("Client commands 1"), cluster.endpoint(0)).unwrap();
         assert!(printed.contains(&format!("compacted revision {current}\n")), "{printed}");
     }
     let request = RangeRequest { revision: old, ..single("k") };

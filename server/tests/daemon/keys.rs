@@ -1,5 +1,5 @@
-//! `docs/commands.md`: `kelson get`, `put`, `del` and `watch` with failing members, large listings, pipes and
-//! terminals. `e2e/etcdctl/test_keys.py` compares their output with that of etcdctl.
+//! `docs/reference/differences.md`: `kelson get`, `put`, `del` and `watch` with failing members, large
+//! listings, pipes and terminals. `e2e/etcdctl/test_keys.py` compares their output with that of etcdctl.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -64,9 +64,9 @@ async fn put_after_a_fault(cluster: &Cluster, index: usize, value: &str) {
 #[tokio::test]
 async fn the_example_of_the_manual_works() {
     let cluster = cluster(1, &[]).await;
-    let page = Page::new(include_str!("../../../docs/commands.md"), "console");
+    let page = Page::new(include_str!("../../../docs/reference/differences.md"), "console");
     let (mut script, mut expected) = (format!("kelson() {{ '{KELSON}' \"$@\"; }}\n"), String::new());
-    for line in page.block("Read and write keys 1").split_inclusive('\n') {
+    for line in page.block("Client commands 1").split_inclusive('\n') {
         match line.strip_prefix("$ ") {
             Some(command) => script += command,
             None => expected += line,

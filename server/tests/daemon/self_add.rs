@@ -1,4 +1,4 @@
-//! `docs/membership.md`: members that add themselves, and `kelson shrink`.
+//! `docs/by-hand.md`: members that add themselves, and `kelson shrink`.
 
 use std::path::PathBuf;
 

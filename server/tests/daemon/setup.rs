@@ -454,6 +454,12 @@ fn a_file_that_cannot_be_read_is_not_taken_for_absent() {
 }
 
 #[test]
+fn init_says_that_the_members_need_not_share_the_directory_of_an_archive() {
+    let output = Workstation::after("").run("kelson init c m1=10.0.0.1 --archive-url file:///a");
+    assert!(output.contains("each can keep a complete archive in its own"), "{output}");
+}
+
+#[test]
 fn init_says_how_much_history_the_cluster_keeps() {
     let workstation = Workstation::after("");
     let output = workstation.run("kelson init c m1=10.0.0.1");

@@ -26,9 +26,9 @@ const PUTS_PER_TXN_MAX: usize = 128;
 const TXNS_IN_FLIGHT: usize = 32;
 /// The pause before a request is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// The memory for a live key. Source: `docs/operations.md`.
+/// The memory for a live key. Source: `docs/sizing.md`.
 pub(super) const BYTES_PER_KEY: u64 = 90;
-/// The memory for a revision of a key that has not been compacted. Source: `docs/operations.md`.
+/// The memory for a revision of a key that has not been compacted. Source: `docs/sizing.md`.
 pub(super) const BYTES_PER_REVISION: u64 = 22;
 
 /// The counts that describe what the member holds.

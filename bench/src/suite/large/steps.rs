@@ -132,7 +132,7 @@ impl Step {
         }
     }
 
-    /// Returns the memory that `docs/operations.md` gives for caches and buffers. Only the load is a flood of
+    /// Returns the memory that `docs/sizing.md` gives for caches and buffers. Only the load is a flood of
     /// requests.
     pub(super) fn buffer_bytes(self) -> u64 {
         if self == Self::Load { 500 << 20 } else { 50 << 20 }

@@ -131,14 +131,13 @@ async fn only_missing_progress_times_out() {
 
 #[test]
 fn the_formula_is_that_of_the_manual() {
-    let manual =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md")).unwrap();
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/sizing.md")).unwrap();
     for part in [
         format!(" {} B for each live key", data::BYTES_PER_KEY),
         format!(" {} B for each revision", data::BYTES_PER_REVISION),
         format!(" {} MiB under an ordinary load", Step::Join.buffer_bytes() >> 20),
         format!(" {} MiB under a flood", Step::Load.buffer_bytes() >> 20),
     ] {
-        assert!(manual.contains(&part), "docs/operations.md lacks {part:?}");
+        assert!(manual.contains(&part), "docs/sizing.md lacks {part:?}");
     }
 }

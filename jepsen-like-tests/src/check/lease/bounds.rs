@@ -5,7 +5,7 @@ use super::SECOND;
 use crate::check::{Evidence, Limits};
 use crate::history::Record;
 
-/// Least time that a checkpoint leaves a lease. Source: `docs/guarantees.md`.
+/// Least time that a checkpoint leaves a lease. Source: `docs/reference/guarantees.md`.
 const GRACE: u64 = 5 * SECOND;
 
 /// Changes of leader and faults, by time.

@@ -1,5 +1,5 @@
-//! Watch checker: compares every watch stream with the timeline that `order` has built. `docs/guarantees.md`
-//! defines the guarantees in italics.
+//! Watch checker: compares every watch stream with the timeline that `order` has built.
+//! `docs/reference/guarantees.md` defines the guarantees in italics.
 //!
 //! The checker tracks the next revision that each watcher must receive, and requires the following:
 //!

@@ -18,7 +18,8 @@ pub const COMMAND: Command = Command {
     synopsis: "--data-dir D [flags]",
     summary: "Print the hashes of a stopped member's state.",
     about: "Print the hashes of a stopped member's state as one line of JSON: its database after replaying the committed \
-            entries of its log.",
+            entries of its log.\n\
+         To compare members, give all of them the same --to-index.",
     takes: Takes::Operands(&[]),
     flags: &[DIRECTORIES, &[
         Flag::value("to-index", "", "Last log index to apply."),

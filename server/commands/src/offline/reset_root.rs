@@ -28,7 +28,8 @@ pub const COMMAND: Command = Command {
     synopsis: "--data-dir D [flags]",
     summary: "Set a new password for root through a stopped member.",
     about: "Set a new password for the user root through one stopped member. The password is read from standard input. It \
-            takes effect in the whole cluster when that member is started again.",
+            takes effect in the whole cluster when that member is started again.\n\
+         To withdraw the request before that start, delete the file member/root-reset.",
     takes: Takes::Operands(&[]),
     flags: &[DIRECTORIES, &[
         Flag::value("bcrypt-cost", "10", "Cost of the password hash, from 4 to 31."),

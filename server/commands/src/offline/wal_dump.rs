@@ -23,7 +23,9 @@ pub const COMMAND: Command = Command {
     name: "wal-dump",
     synopsis: "--data-dir D [flags]",
     summary: "Print a stopped member's log.",
-    about: "Print the committed entries of a stopped member's log as JSON lines, oldest first.",
+    about: "Print the committed entries of a stopped member's log as JSON lines, oldest first.\n\
+         After a power failure, add --all, because the member may not have saved how many entries were \
+         committed.",
     takes: Takes::Operands(&[]),
     flags: &[DIRECTORIES, &[
         Flag::value("from-index", "0", "First index to print."),

@@ -151,7 +151,7 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
     let consequence = if leaves_mixed_releases {
         "The cluster will run a mix of both releases. To avoid that, pass the members' release with --binary"
     } else if version_numbers(version) < version_numbers(newest_version) {
-        "That is a DOWNGRADE; first read docs/upgrades.md#going-back"
+        "That is a DOWNGRADE; first read docs/changes.md#downgrade"
     } else {
         "That is an upgrade"
     };

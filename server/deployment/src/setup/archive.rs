@@ -130,7 +130,8 @@ impl Archive {
     /// Returns the lines that tell the user what the members get, or still need.
     pub(crate) fn note(&self) -> String {
         if self.provider.is_none() {
-            return "All members must share the archive's directory, and their service needs it in ReadWritePaths=.\n".to_owned();
+            return "The members can share the archive's directory, or each can keep a complete archive in its own. \
+                    Their service needs the directory in ReadWritePaths=.\n".to_owned();
         }
         let mut copied_names: Vec<_> = self.variables.iter().map(|(name, _)| name.as_str()).collect();
         let lacks_key_id =

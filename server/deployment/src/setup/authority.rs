@@ -83,7 +83,7 @@ impl Authority {
         match authority.certificate.expiry() {
             expiry if expiry <= now() => Err(anyhow!(
                 "{}.crt expired on {}. First run 'kelson cluster rotate-ca --force' on the cluster \
-                 directory; see docs/production.md#replace-the-cas",
+                 directory; see docs/changes.md#replace-the-cas",
                 directory.show(stem),
                 expiry.date()
             )),
@@ -132,7 +132,7 @@ impl Authority {
         if end < now() + VALIDITY - Duration::DAY {
             say(&format!(
                 "warning: {stem}.crt expires on {}, and so does every certificate that it issues; see \
-                 docs/production.md#replace-the-cas\n",
+                 docs/changes.md#replace-the-cas\n",
                 end.date()
             ));
         }

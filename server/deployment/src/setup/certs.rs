@@ -46,7 +46,9 @@ pub const GROUP: Command = Command {
             synopsis: "DIR [flags]",
             summary: "Renew the certificates of the members and the clients.",
             about: "Renew the certificates of all members and clients in DIR for a year, with the same keys and CAs. \
-                    After `kelson cluster apply`, the members load them without a restart.",
+                    After `kelson cluster apply`, the members load them without a restart.\n\
+                 A new certificate is valid from one day before this machine's clock. `apply` refuses it \
+                 if a host's clock is even further behind.",
             takes: Takes::Operands(&["directory"]),
             flags: &[&[server_names::FLAG]],
             run: renew,

@@ -37,7 +37,11 @@ pub const COMMAND: Command = Command {
             print the next steps. This command does not contact the hosts. An ADDRESS is an IP address or a host name. For example:\n\
             kelson init my-cluster m1=10.0.0.1 m2=10.0.0.2 m3=db3.example.com\n\
             The cluster keeps one hour of key history, because its settings have ETCD_AUTO_COMPACTION_RETENTION=1h.\n\
-            With --archive-url and no members, add the archive to the cluster in DIR, or correct its URL and variables.",
+            With --archive-url and no members, add the archive to the cluster in DIR, or correct its URL and variables.\n\
+         DIR/push copies the files to the hosts without asking or restarting; it takes --restart and the \
+         names of members. DIR/start runs `apply` without asking, and restarts no running member. A Google \
+         key and a bucket's CAs are copied to google.json and bucket-ca.crt. DIR/.gitignore keeps \
+         unencrypted snapshots out of git, such as the unfinished.db of an interrupted recovery.",
     takes: Takes::Between(1, usize::MAX, "a directory, and NAME=ADDRESS for each member"),
     flags: &[&[
         archive::FLAG,

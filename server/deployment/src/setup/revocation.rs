@@ -226,7 +226,7 @@ pub(super) fn revoke(directory: &mut Directory, name: &str) -> anyhow::Result<Re
             "the cluster directory has no record of a certificate that {CLIENT_CA}.crt issued to {name}; \
              'kelson certs list' shows the clients. If it was issued from another copy of the directory, run \
              'kelson cluster pull'. If its files were deleted, put a copy of {name}.crt back, or see \
-             docs/production.md#replace-the-cas"
+             docs/changes.md#replace-the-cas"
         );
     }
     let workstation_client = find_workstation_client(directory, &matching_clients, &serials)?;

@@ -1,4 +1,15 @@
 //! Checks of an archive before it is used.
+//!
+//! An encrypted member without a recipient refuses to begin unencrypted backups, because they would expose
+//! what its disk protects. A destination that already holds an unencrypted backup is not new, so those
+//! backups continue and are reported as a fault. The member remembers its backup directories, so an emptied
+//! one is not new either. At its first start with a key it has no such record, and accepts an empty
+//! directory. A member that was restored or has joined starts with a new directory, but writes nothing there.
+//! If the bucket does not respond within 3 s, the member starts, and checks before its first upload.
+//!
+//! A member without a recipient also writes nothing into a timeline whose files are all encrypted. It does
+//! upload plaintext if it leads when a timeline begins, if the timeline already has unencrypted files, or if
+//! each member has its own directory. `list` and `verify` count such files.
 
 use std::io;
 

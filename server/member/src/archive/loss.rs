@@ -3,6 +3,12 @@
 //! The answers come from file names alone, because a member cannot decrypt the archive. The start waits for
 //! them, and a busy timeline has more than 100,000 files. So a listing begins near the files that matter, and
 //! ends at the first proof.
+//!
+//! A member must be able to start while its bucket is down. So an empty member bootstraps if it cannot read
+//! the archive within 10 s, and a cluster's only voter serves from an old copy after at most 3 s. If the
+//! archive later shows that the copy is old, that voter closes its connections and restarts to raise its
+//! revision. The writes that it lost stay in the old timeline. An operator who wants to avoid the raise must
+//! keep `--keep-revision` until the member logs `archiving changes`.
 
 use std::io;
 

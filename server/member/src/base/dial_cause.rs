@@ -7,7 +7,7 @@ use super::problem_kind::ProblemKind;
 
 /// What to do about a member whose release is too old.
 pub const TOO_OLD_REMEDY: &str = "Upgrade all members by one release at a time, or stop them all and start them on the \
-                                         new release. See docs/upgrades.md.";
+                                         new release. See docs/changes.md#upgrade.";
 
 /// The kind of a failed dial. The variants are ordered from the most specific to the least. If several
 /// members report different causes for one peer, the doctor shows the most specific one.
@@ -93,7 +93,7 @@ impl Cause {
             }
             Self::Silence => (
                 "there is no response",
-                "Check its machine, its process and the network. If it is lost for good, see docs/recovery/replace-member.md.",
+                "Check its machine, its process and the network. If it is lost for good, replace it.",
             ),
             Self::Unknown if is_running => ("the connection fails", ProblemKind::OneWayLink.remedy()),
             Self::Unknown => ("the connection fails", ProblemKind::Unreachable.remedy()),

@@ -1,7 +1,7 @@
 //! [`ProblemKind`]: the name, severity, remedy and link of each problem that a member reports.
 //!
 //! The status page, `kelson status`, `kelson doctor` and the log's warnings about volumes share this table.
-//! The names are part of the JSON report, so they must not change. `docs/status.md` lists them.
+//! The names are part of the JSON report, so they must not change. `docs/reference/problems.md` lists them.
 
 use serde::{Deserialize, Serialize};
 
@@ -91,71 +91,70 @@ problem_kinds! {
          kinds of client at another member.";
     Alarm: "alarm", Critical, "docs/recovery/member-down.md#members-disagree",
         "Remove the cause, and then run `kelson alarm disarm`. Replace a member whose data is corrupt.";
-    StalledDisk: "stalled_disk", Critical, "docs/recovery/replace-member.md",
+    StalledDisk: "stalled_disk", Critical, "docs/recovery/member-down.md#replace-the-member",
         "Check the device and the kernel log, and replace the member if the disk does not recover.";
-    MissingFile: "missing_file", Critical, "docs/recovery/deleted-files.md",
+    MissingFile: "missing_file", Critical, "docs/recovery/member-down.md#files-were-deleted",
         "Do not stop the member before you have a snapshot.";
     Superseded: "superseded", Critical, "docs/sites.md#after-a-restore-of-the-voters",
         "If you need its data, run `kelson snapshot save --allow-stale` against it. Then stop it, delete its \
          data, and add it to the new cluster.";
-    SlowDisk: "slow_disk", Fault, "docs/operations.md#disk-latency",
+    SlowDisk: "slow_disk", Fault, "docs/sizing.md#cpu-disk-and-network",
         "Stop other I/O on it, or move the member to a faster disk.";
-    FullDisk: "full_disk", Advice, "docs/operations.md#when-space-runs-short",
+    FullDisk: "full_disk", Advice, "docs/recovery/quota.md#a-disk-is-full",
         "Delete other files, compact, or enlarge the disk.";
-    OneWayLink: "one_way_link", Fault, "docs/operations.md#members-cannot-open-new-connections",
+    OneWayLink: "one_way_link", Fault, "docs/recovery.md#members-cannot-open-new-connections",
         "Check the peer URL and the certificate of the member that is dialed, and the firewall and DNS \
          between the two. The logs of both ends have the errors.";
-    CannotSendEntries: "cannot_send_entries", Critical, "docs/operations.md#when-a-leader-steps-down",
+    CannotSendEntries: "cannot_send_entries", Critical, "docs/recovery.md#slow-requests-and-frequent-elections",
         "Check the MTU between it and its followers, and any firewall or proxy that limits the size of \
          packets.";
-    CannotForward: "cannot_forward", Critical, "docs/operations.md#network",
+    CannotForward: "cannot_forward", Critical, "docs/sizing.md#cpu-disk-and-network",
         "Check the MTU between the two, and any firewall or proxy that limits the size of packets.";
-    NarrowLink: "narrow_link", Fault, "docs/operations.md#network",
+    NarrowLink: "narrow_link", Fault, "docs/sizing.md#cpu-disk-and-network",
         "Check its bandwidth and its packet loss.";
-    Certificate: "certificate", Advice, "docs/security.md#rotating-certificates",
+    Certificate: "certificate", Advice, "docs/changes.md#renew-the-certificates",
         "Renew it; that member's status names the file.";
     RefusedCertificate: "refused_certificate", Fault, "docs/security.md#certificates-from-your-own-ca",
         "Before any member restarts, install a certificate from the peers' CA, with this member's \
          addresses and for both server and client authentication. It is loaded without a restart.";
-    UnloadableCertificate: "unloadable_certificate", Fault, "docs/security.md#rotating-certificates",
+    UnloadableCertificate: "unloadable_certificate", Fault, "docs/by-hand.md#rotate-certificates",
         "Correct the files or their permissions before the member restarts. It uses the previous ones \
          meanwhile.";
     Unreachable: "unreachable", Fault, "docs/recovery/member-down.md",
-        "Start it, and check its log and its peer URL. If it is lost for good, see \
-         docs/recovery/replace-member.md.";
+        "Start it, and check its log and its peer URL. If it is lost for good, replace it.";
     QuorumAtRisk: "quorum_at_risk", Advice, "docs/recovery/member-down.md",
         "Bring the unreachable voters back before you restart or upgrade any other voter.";
-    Elections: "elections", Fault, "docs/operations.md#when-a-leader-steps-down",
+    Elections: "elections", Fault, "docs/recovery.md#slow-requests-and-frequent-elections",
         "Check the disks, CPU limits and links of the former leaders, which the status page and `kelson \
          status` list.";
-    Lag: "lag", Fault, "docs/operations.md#slow-disks-and-long-links",
+    Lag: "lag", Fault, "docs/sizing.md#cpu-disk-and-network",
         "Check its disk, its CPU and its link to the leader.";
-    Quota: "quota", Advice, "docs/operations.md#quota",
+    Quota: "quota", Advice, "docs/sizing.md#quota",
         "Delete the keys that you do not need and then compact, or raise --quota-backend-bytes. Puts are \
          refused at 100%.";
-    SmallVolume: "small_volume", Advice, "docs/operations.md#volume-size",
+    SmallVolume: "small_volume", Advice, "docs/sizing.md#disk-space",
         "Enlarge the volume, or lower --quota-backend-bytes.";
-    FewInodes: "few_inodes", Advice, "docs/operations.md#disk-space",
+    FewInodes: "few_inodes", Advice, "docs/sizing.md#disk-space",
         "Delete other files on that volume.";
-    CompactionNearQuota: "compaction_near_quota", Advice, "docs/operations.md#compact-near-the-quota",
+    CompactionNearQuota: "compaction_near_quota", Advice, "docs/sizing.md#quota",
         "Find the writer under \"Written most\" on the status page or with `kelson status`, or raise the \
          quota or enlarge the disk.";
     PrefixQuota: "prefix_quota", Advice, "docs/recovery/quota.md#a-prefix-is-full",
         "Stop the client that fills it and delete its keys, or raise the limit in --quota-prefix-bytes.";
-    Backup: "backup", Fault, "docs/backup.md#schedule-backups",
+    Backup: "backup", Fault, "docs/backup.md#schedule-snapshots",
         "Search its log for \"scheduled backup failed\", and check the space in --auto-backup-dir.";
-    Archive: "archive", Fault, "docs/archive.md#failures-and-gaps",
+    Archive: "archive", Fault, "docs/reference/buckets.md#failures-and-gaps",
         "Check --archive-url, its credentials, their permissions and the space there.";
-    PlaintextBackup: "plaintext_backup", Fault, "docs/backup.md#encrypted-backups",
+    PlaintextBackup: "plaintext_backup", Fault, "docs/reference/buckets.md#encryption",
         "Set --archive-recipient, and delete the older backups once the new ones suffice. If plaintext is \
          intended, give --allow-plaintext-backups.";
-    Downgrade: "downgrade", Advice, "docs/upgrades.md#going-back",
+    Downgrade: "downgrade", Advice, "docs/changes.md#downgrade",
         "Once all members run this release and are to stay on it, run `kelson downgrade cancel`.";
-    PrefixRule: "prefix_rule", Advice, "docs/operations.md#limit-a-prefix",
+    PrefixRule: "prefix_rule", Advice, "docs/reference/limits.md#prefix-limits",
         "Correct or remove the rule.";
-    UnsafeNoFsync: "unsafe_no_fsync", Advice, "docs/guarantees.md",
+    UnsafeNoFsync: "unsafe_no_fsync", Advice, "docs/reference/guarantees.md",
         "Remove the flag, unless the data is disposable.";
-    SlowWatcher: "slow_watcher", Advice, "docs/fairness.md#finding-a-heavy-client",
+    SlowWatcher: "slow_watcher", Advice, "docs/monitoring.md#the-status-page",
         "Find the client under \"Slow watchers\" on that member's status page or with `kelson status`, and \
          make it read faster or watch fewer keys.";
 }
@@ -204,7 +203,8 @@ mod tests {
     #[test]
     fn the_manual_lists_exactly_the_kinds_of_problem() {
         let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/status.md")).unwrap();
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/problems.md"))
+                .unwrap();
         let tables = page.split("\n\n").filter(|block| block.starts_with("| `kind` |"));
         let rows = tables.flat_map(|table| table.lines().skip(2));
         let first_cells = rows.map(|row| row.split('|').nth(1).unwrap());
@@ -212,6 +212,6 @@ mod tests {
         let mut known: Vec<_> = ProblemKind::ALL.iter().map(|kind| kind.name()).collect();
         listed.sort_unstable();
         known.sort_unstable();
-        assert_eq!(listed, known, "the column `kind` in docs/status.md");
+        assert_eq!(listed, known, "the column `kind` in docs/reference/problems.md");
     }
 }

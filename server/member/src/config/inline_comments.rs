@@ -2,6 +2,9 @@
 //!
 //! systemd's `EnvironmentFile=` and Docker's `--env-file` take a `#` for a comment only at the start of a
 //! line. The value is kept as it is, because a member may have its name or its data directory from it.
+//!
+//! A member refuses to start empty if the path without the comment has its data. A directory that was created
+//! with the comment in its name must be renamed when the comment is removed.
 
 use std::path::Path;
 

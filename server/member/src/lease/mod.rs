@@ -3,7 +3,7 @@
 //! A lease's existence and TTL are replicated. Only the leader tracks deadlines, on its monotonic clock, and
 //! proposes the revocation of an expired lease. A new leader continues from each lease's checkpoint
 //! (`checkpoints.rs`), and restarts a lease without one at its full TTL. A lease may therefore expire late,
-//! but never early (see `docs/guarantees.md`).
+//! but never early (see `docs/reference/guarantees.md`).
 //!
 //! ```text
 //! apply ──> LeaseChange ──> task ──> Expiry <── keepalive, time to live (local or forwarded)

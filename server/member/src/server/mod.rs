@@ -440,7 +440,7 @@ impl Server {
             revision = self.node.reader().revision(),
             "archived-revision" = lost,
             "the archive has changes that this cluster has not made, so the data directory is an old copy; starting again \
-             to raise the revision. To get those changes back, restore from the archive; see docs/archive.md"
+             to raise the revision. To get those changes back, restore from the archive; see docs/recovery/restore.md"
         );
         self.stop.cut.cancel();
         self.archive = None;
@@ -611,7 +611,7 @@ impl Server {
             error!(
                 path = %path.display(),
                 "stopping although a file of this member is missing; the data directory is incomplete without it; see \
-                 docs/recovery/deleted-files.md"
+                 docs/recovery/member-down.md#files-were-deleted"
             );
         }
         if !node.shutdown_unless_stalled(NODE_STOP_TIMEOUT).await {

@@ -1,5 +1,5 @@
 //! Watches: deliver every event in a key range from a given revision on, in order and exactly once. The watch
-//! guarantees are in `docs/guarantees.md`.
+//! guarantees are in `docs/reference/guarantees.md`.
 //!
 //! ```text
 //! apply ──> event ring ───────────> Hub (synced) ────┐

@@ -33,7 +33,10 @@ pub(super) const COMMAND: Command = Command {
     summary: "Start a throwaway cluster on this machine.",
     about: "Start a throwaway cluster on this machine. Ctrl-C stops it and deletes its data.\n\
             In a terminal, type `stop NAME` or `start NAME` to stop a member as if it had crashed, or to start it again.\n\
-            Every member gets the flags after --, such as --quota-backend-bytes=1000000. ETCD_* variables are not read.",
+            Every member gets the flags after --, such as --quota-backend-bytes=1000000. ETCD_* variables are not read.\n\
+         The members share one process, and do not fsync. In a container, pass --listen 0.0.0.0 and \
+         publish each port under the same number, because the members tell clients to connect to \
+         127.0.0.1.",
     takes: Takes::WordsAfterDashes,
     flags: &[&[
         Flag::value("members", "1", "Number of members, from 1 to 9."),

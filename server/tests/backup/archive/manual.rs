@@ -1,5 +1,5 @@
-//! Runs every shell block of `docs/archive.md`, with the real `age`, `zstd` and `etcdutl`, and restores the
-//! export with etcd.
+//! Runs the manual's shell blocks that read or maintain the archive, with the real `age`, `zstd` and
+//! `etcdutl`, and restores the export with etcd.
 
 use std::path::Path;
 
@@ -15,7 +15,14 @@ use crate::backup::tools::{etcd, etcdutl, kelson};
 async fn the_manual_of_the_archive() {
     let scratch = tempfile::tempdir().unwrap();
     let archive = Archive::in_directory(scratch.path());
-    let page = Page::new(include_str!("../../../../docs/archive.md"), "sh");
+    let backups = include_str!("../../../../docs/backup.md");
+    let sections = [
+        Page::section(backups, "Check that it works"),
+        Page::section(backups, "Find out who changed a key"),
+        Page::section(include_str!("../../../../docs/by-hand.md"), "Restore from the archive"),
+        include_str!("../../../../docs/reference/buckets.md"),
+    ];
+    let page = Page::new(&sections.concat(), "sh");
     let directories = [kelson(), etcd("etcd")].map(|path| path.parent().unwrap().display().to_string());
     let path = format!("{}:/usr/bin:/bin", directories.join(":"));
     let run = |name: &str, variables: &[(&str, &str)]| {
@@ -26,23 +33,21 @@ async fn the_manual_of_the_archive() {
             .envs(variables.iter().copied());
         outcome(&mut shell)
     };
-    let recipient = run("Turn it on 1", &[]).unwrap();
+    let recipient = run("Encryption 1", &[]).unwrap();
     let (mut member, client) = archive.single("m", &["--archive-recipient", recipient.trim()]).await;
     client.fill(1).await;
     crate::backup::auth::etcdctl(&member, "user add app:s3cret").unwrap();
-    client.put("/registry/namespaces/shop", b"active", 0).await;
-    client.put("/registry/pods/shop/a", b"a pod", 0).await;
-    let deleted = client.delete_prefix("/registry/").await;
+    client.put("/app/shop", b"active", 0).await;
+    client.put("/app/pods/a", b"a pod", 0).await;
+    let deleted = client.delete_prefix("/app/").await;
     let after = client.state().await;
     let timeline = archive.reaches(deleted).await;
-    assert!(run("See what can be restored 1", &[]).unwrap().contains(&format!("revisions 1 to {deleted}")));
+    assert!(run("Check that it works 1", &[]).unwrap().contains(&format!("revisions 1 to {deleted}")));
     assert!(
-        run("Find out who changed a key 1", &[])
-            .unwrap()
-            .contains(&format!("{deleted}\tDELETE\t/registry/namespaces/shop"))
+        run("Find out who changed a key 1", &[]).unwrap().contains(&format!("{deleted}\tDELETE\t/app/shop"))
     );
 
-    run("Point-in-time recovery 1", &[("TIME", "latest")]).unwrap();
+    run("Restore from the archive 1", &[("TIME", "latest")]).unwrap();
     let [mut control] = cluster::<1>(scratch.path(), "etcd");
     control.restore(&etcdutl(), "backup.db").unwrap();
     control.start(&etcd("etcd"), &[]);
@@ -57,7 +62,7 @@ async fn the_manual_of_the_archive() {
     control.restore(&etcdutl(), "base.db").unwrap();
 
     member.stop().await;
-    assert!(run("Verify the archive 1", &[]).unwrap().contains("damaged files: 0, gaps: 0"));
+    assert!(run("Check that it works 2", &[]).unwrap().contains("damaged files: 0, gaps: 0"));
     // It was written to just now.
     assert!(
         run("Delete old timelines 1", &[("TIMELINE", text(&timeline["timeline"]))])

@@ -1,4 +1,4 @@
-//! `kelson reset-root-password`, run as `docs/auth.md` has it.
+//! `kelson reset-root-password`, run as `docs/by-hand.md` has it.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -14,8 +14,8 @@ const REFUSED: &str = "refused the request to reset the root password";
 impl Member {
     /// Runs the manual's shell block with `input`. The error is what it prints if it fails.
     fn request_reset(&self, input: &[u8]) -> Result<(), String> {
-        let page = Page::new(include_str!("../../../../docs/auth.md"), "sh");
-        let block = page.block("A lost root password 1");
+        let page = Page::new(include_str!("../../../../docs/by-hand.md"), "sh");
+        let block = page.block("Reset the root password 1");
         let mut shell = Command::new("/bin/sh");
         shell.args(["-euc", block]).env("DATA_DIR", &self.data_dir);
         shell.env("PATH", Path::new(KELSON).parent().expect("a file"));

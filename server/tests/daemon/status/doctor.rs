@@ -1,4 +1,4 @@
-//! `docs/status.md`: `kelson doctor` against running members.
+//! `docs/monitoring.md`: `kelson doctor` against running members.
 
 use super::*;
 

@@ -17,7 +17,7 @@ async fn shows_wait(browser: &mut Browser, reason: Reason) {
     let [name, _, remedy] = reason.texts();
     browser.wait_for("#notice", &format!("does not serve yet ({name}): ")).await;
     browser.wait_for("#notice .remedy", remedy).await;
-    browser.wait_for("#notice .remedy", "docs/monitoring.md#a-member-that-waits").await;
+    browser.wait_for("#notice .remedy", "docs/reference/problems.md").await;
     browser.assert_not_healthy().await;
 }
 

@@ -22,7 +22,12 @@ pub(super) const COMMAND: Command = Command {
     summary: "Write an etcd snapshot of one moment.",
     about: "Write the keys, leases, users and roles of one moment to FILE, which must not exist and is not encrypted. It is \
             a snapshot that `kelson snapshot restore` and `etcdutl` take. FILE's directory needs room for 3 times the \
-            database.",
+            database.\n\
+         A time needs a date and a time zone, unless it is relative. Times come from the leader's clock, \
+         so use --revision if that clock has jumped back by more than 10 s.\n\
+         With several timelines, `latest` needs --timeline, because the newest could be that of an \
+         accidentally empty cluster. The exception is a timeline that continues another, as after a forced \
+         start.",
     takes: Takes::Operands(&["URL", "file"]),
     flags: &[source::MOMENT],
     run,

@@ -36,7 +36,9 @@ pub(super) const COMMAND: Command = Command {
     summary: "Show when each key changed, and by whom.",
     about: "List the changes of keys, oldest first: time, revision, CREATE, UPDATE or DELETE, key, user, the member that \
             received the request, and its kind. `archive undo` takes changes back.\n\
-            --deletions, --values and -w json need the previous values, and unpack a base in $TMPDIR for them.",
+            --deletions, --values and -w json need the previous values, and unpack a base in $TMPDIR for them.\n\
+         The user is the authenticated one, or else the common name of the client's certificate. The last \
+         line, on standard error, says where the archive ends.",
     takes: Takes::Operands(&["URL"]),
     flags: &[PERIOD, &[
         PREFIX,

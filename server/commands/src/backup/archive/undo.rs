@@ -45,7 +45,10 @@ pub(super) const COMMAND: Command = Command {
             of that namespace is selected.\n\
             A key that another change has touched too, in between or since, is a conflict. Keys with a lease are skipped. The \
             write is atomic up to 128 keys and 1 MiB, and is safe to repeat with the same revisions. For Kubernetes, stop kube-controller-manager and \
-            all operators first. A base is unpacked in $TMPDIR.",
+            all operators first. A base is unpacked in $TMPDIR.\n\
+         The command waits until the selected changes have reached the archive, and fails if they overlap \
+         a gap. A key that changes while the command runs stops it, and is not overwritten.\n\
+         With --etcd-prefix /kubernetes.io, --namespace includes OpenShift's objects under /openshift.io.",
     takes: Takes::Operands(&["URL"]),
     flags: &[PERIOD, &[BY], undo::FLAGS, KEY_FLAGS, WRITE_FLAGS, &[TIMELINE, IDENTITY], connection::FLAGS],
     run,

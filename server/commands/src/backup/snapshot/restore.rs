@@ -36,7 +36,12 @@ pub(super) const COMMAND: Command = Command {
             With --at, FILE is the URL of an archive, and the new cluster has one member. $TMPDIR then needs room for 3 \
             times the database, plus 64 MiB.\n\
             The first encryption key encrypts the new directory, and all of them can decrypt FILE. With a key, no plaintext is \
-            written to the disk.",
+            written to the disk.\n\
+         FILE may be encrypted with age, like a scheduled backup or a base of the archive. A zip file must \
+         contain exactly one file, as the backups of k3s do.\n\
+         It is safe to interrupt or repeat the command, because a member refuses to start on an unfinished \
+         restore. With --to-revision, a lease that ended after that revision comes back with a TTL of 60 \
+         s.",
     takes: Takes::Operands(&["file"]),
     flags: &[&[
         Flag::value("data-dir", "", "Directory to create; it may exist if it is empty. Empty: '<name>.etcd'."),
@@ -169,7 +174,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         writeln!(
             output,
             "warning: the revision has more than 14 digits, which some JSON libraries round, such as Lua's; see \
-             docs/backup.md for a shorter one"
+             docs/by-hand.md#restore-a-snapshot for a shorter one"
         )?;
     }
     if let Some(id) = arguments.keys()?.active_id() {

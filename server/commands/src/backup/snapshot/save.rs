@@ -36,7 +36,9 @@ pub(super) const COMMAND: Command = Command {
     synopsis: "FILE [flags]",
     summary: "Fetch a snapshot from a running member.",
     about: "Fetch a snapshot from the first endpoint that knows a leader, which may be Kelson or etcd. FILE is replaced \
-            once the new one is durable and has been read back and verified. With auth enabled, this needs the root role.",
+            once the new one is durable and has been read back and verified. With auth enabled, this needs the root role.\n\
+         FILE must be a regular file, and a symbolic link to one is replaced. During an election, the \
+         member first waits for the new leader.",
     takes: Takes::Operands(&["file"]),
     flags: &[&[
         Flag::switch("allow-stale", "false", "Save also from a member that has no leader or cannot catch up. It may lack acknowledged writes."),

@@ -133,7 +133,9 @@ impl PresentUsers {
                  set one of them, change it now; for root, see `kelson reset-root-password`."));
         } else if !names.is_empty() && !is_older {
             let reason = match is_newer {
-                true => "to keep the present ones on several members, see docs/backup.md#users-and-passwords",
+                true => {
+                    "to keep the present ones on several members, see docs/by-hand.md#keep-the-present-passwords"
+                }
                 false => "it is unknown whether those or the present ones are newer",
             };
             let change = format!("these users get the snapshot's passwords: {names} ({reason})");

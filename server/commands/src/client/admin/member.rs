@@ -43,7 +43,9 @@ pub const GROUP: Command = Command {
             name: "member add",
             synopsis: "NAME --peer-urls URLS [flags]",
             summary: "Add a member.",
-            about: "Add a member, and print the settings with which to start it on an empty data directory.",
+            about: "Add a member, and print the settings with which to start it on an empty data directory.\n\
+                 A learner serves only Status, serializable reads and snapshots, until `member promote` \
+                 makes it a voter.",
             takes: Takes::Operands(&["name"]),
             flags: &[&[
                 PEER_URLS,
@@ -57,7 +59,9 @@ pub const GROUP: Command = Command {
             summary: "Remove a member for good.",
             about: "Remove the member that has this hexadecimal id, name or peer URL.\n\
                     A member that responds is removed only by its id, which the refusal prints. \
-                    A replacement has the same name and peer URL, so a repeated command would otherwise remove it too.",
+                    A replacement has the same name and peer URL, so a repeated command would otherwise remove it too.\n\
+                 A frozen member can count as responding if the endpoint runs etcd or serves no status \
+                 report. A member that has never started has no name, so give its peer URL.",
             takes: Takes::Operands(&["member"]),
             flags: &[OUTPUT, HEX, connection::FLAGS],
             run: remove,

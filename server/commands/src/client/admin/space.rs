@@ -44,7 +44,10 @@ pub const DEFRAG: Command = Command {
     name: "defrag",
     summary: "Give the free space in each member's database back to its disk.",
     about: "Defragment each endpoint, or with --cluster each member, one at a time. The command waits for as long as the member \
-            responds to pings, so it needs no longer --command-timeout.",
+            responds to pings, so it needs no longer --command-timeout.\n\
+            Kelson needs this only if you want disk space back and dbSize stays far above dbSizeInUse. The \
+            member keeps serving, and continues if the command is interrupted. An unreachable member is \
+            skipped.",
     flags: &[&[CLUSTER], connection::FLAGS],
     run: defragment,
     ..PLAIN

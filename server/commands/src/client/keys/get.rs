@@ -34,7 +34,9 @@ pub const COMMAND: Command = Command {
     name: "get",
     synopsis: "KEY [RANGE_END] [flags]",
     summary: "Print a key, or a range of keys.",
-    about: "Print KEY and its value, or all keys from KEY up to but not including RANGE_END, as etcdctl does.",
+    about: "Print KEY and its value, or all keys from KEY up to but not including RANGE_END, as etcdctl does.\n\
+         A large range is read in pages of up to 16 MiB, all at the same revision. If that revision is \
+         compacted meanwhile, the command fails after a part of its output.",
     takes: Takes::Between(1, 2, "a key, and at most the end of a range"),
     flags: &[&[
         PREFIX,

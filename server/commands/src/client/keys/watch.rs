@@ -40,7 +40,9 @@ pub const COMMAND: Command = Command {
     summary: "Print the changes of a key, or of a range of keys.",
     about: "Print each change of KEY, or of the keys from KEY up to but not including RANGE_END, as etcdctl does. \
             If its member fails, the watch resumes on another endpoint without a gap.\n\
-            Without operands, it reads ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.",
+            Without operands, it reads ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.\n\
+         It takes up to 16 s to notice a frozen member. The command fails if the next revision has been \
+         compacted, or if the cluster has been replaced.",
     takes: Takes::Between(0, usize::MAX, ""),
     flags: &[&[
         PREFIX,

@@ -19,31 +19,31 @@ const fn check(name: &'static str, link: &'static str) -> Check {
 
 #[rustfmt::skip]
 impl Check {
-    pub(super) const ENDPOINT: Self = check("endpoint", "docs/configuration.md#connection-flags");
-    pub(super) const UNCHECKED: Self = check("unchecked", "docs/status.md#kelson-doctor");
+    pub(super) const ENDPOINT: Self = check("endpoint", "docs/cli.md#connection-flags");
+    pub(super) const UNCHECKED: Self = check("unchecked", "docs/monitoring.md");
     pub(super) const WAITING: Self = check("waiting", wait::LINK);
-    pub(super) const CLUSTER_ID: Self = check("cluster_id", "docs/backup.md#restore-a-cluster");
-    pub(super) const SPLIT: Self = check("split", "docs/recovery/force-new-cluster.md");
-    pub(super) const OTHER_HISTORY: Self = check("other_history", "docs/recovery/replace-member.md");
-    pub(super) const PEER_URL: Self = check("peer_url", "docs/membership.md#changing-a-peer-url");
-    pub(super) const NEW_CONNECTIONS: Self = check("new_connections", "docs/operations.md#members-cannot-open-new-connections");
+    pub(super) const CLUSTER_ID: Self = check("cluster_id", "docs/by-hand.md#restore-a-snapshot");
+    pub(super) const SPLIT: Self = check("split", "docs/by-hand.md#force-a-new-cluster");
+    pub(super) const OTHER_HISTORY: Self = check("other_history", "docs/recovery/member-down.md#replace-the-member");
+    pub(super) const PEER_URL: Self = check("peer_url", "docs/by-hand.md#change-the-members");
+    pub(super) const NEW_CONNECTIONS: Self = check("new_connections", "docs/recovery.md#members-cannot-open-new-connections");
     pub(super) const LEADERS: Self = check("leaders", "docs/recovery.md#find-your-problem");
-    pub(super) const MEMBER_LISTS: Self = check("member_lists", "docs/membership.md");
-    pub(super) const FEATURE_LEVELS: Self = check("feature_levels", "docs/upgrades.md#feature-levels");
-    pub(super) const QUOTAS: Self = check("quotas", "docs/operations.md#quota");
-    pub(super) const ENCRYPTION: Self = check("encryption", "docs/storage.md#encryption-at-rest");
-    pub(super) const ARCHIVE_SETTINGS: Self = check("archive_settings", "docs/archive.md#turn-it-on");
-    pub(super) const CLOCK_SKEW: Self = check("clock_skew", "docs/auth.md#clocks");
-    pub(super) const DISK_LATENCY: Self = check("disk_latency", "docs/operations.md#disk-latency");
-    pub(super) const SLOW_LINK: Self = check("slow_link", "docs/operations.md#slow-disks-and-long-links");
-    pub(super) const COMPACTION: Self = check("compaction", "docs/operations.md#compaction");
-    pub(super) const COMPACT_NEAR_QUOTA: Self = check("compact_near_quota", "docs/operations.md#compact-near-the-quota");
-    pub(super) const VERSIONS: Self = check("versions", "docs/upgrades.md#upgrading");
-    pub(super) const BACKUP_AGE: Self = check("backup_age", "docs/backup.md#schedule-backups");
-    pub(super) const CLIENT_CERTIFICATE: Self = check("client_certificate", "docs/status.md#certificates");
+    pub(super) const MEMBER_LISTS: Self = check("member_lists", "docs/by-hand.md#change-the-members");
+    pub(super) const FEATURE_LEVELS: Self = check("feature_levels", "docs/changes.md#upgrade");
+    pub(super) const QUOTAS: Self = check("quotas", "docs/sizing.md#quota");
+    pub(super) const ENCRYPTION: Self = check("encryption", "docs/by-hand.md#encrypt-the-data");
+    pub(super) const ARCHIVE_SETTINGS: Self = check("archive_settings", "docs/backup.md#turn-on-the-archive");
+    pub(super) const CLOCK_SKEW: Self = check("clock_skew", "docs/reference/guarantees.md#fault-model");
+    pub(super) const DISK_LATENCY: Self = check("disk_latency", "docs/sizing.md#cpu-disk-and-network");
+    pub(super) const SLOW_LINK: Self = check("slow_link", "docs/sizing.md#cpu-disk-and-network");
+    pub(super) const COMPACTION: Self = check("compaction", "docs/sizing.md#compaction");
+    pub(super) const COMPACT_NEAR_QUOTA: Self = check("compact_near_quota", "docs/sizing.md#quota");
+    pub(super) const VERSIONS: Self = check("versions", "docs/changes.md#upgrade");
+    pub(super) const BACKUP_AGE: Self = check("backup_age", "docs/backup.md#schedule-snapshots");
+    pub(super) const CLIENT_CERTIFICATE: Self = check("client_certificate", "docs/changes.md#renew-the-certificates");
     pub(super) const OPEN_PORT: Self = check("open_port", "docs/security.md#hardening-checklist");
     pub(super) const ONLY_WITNESSES: Self = check("only_witnesses", "docs/sites.md#operating-a-witness");
     pub(super) const VOTING_REPLICA: Self = check("voting_replica", "docs/sites.md#operating-a-replica");
     pub(super) const MAX_LEARNERS: Self = check("max_learners", "docs/sites.md#read-replicas");
-    pub(super) const VOTERS: Self = check("voters", "docs/membership.md#adding-a-member");
+    pub(super) const VOTERS: Self = check("voters", "docs/changes.md#add-a-member");
 }

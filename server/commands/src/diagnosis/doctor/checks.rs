@@ -77,7 +77,7 @@ pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
 /// Returns a fault for each pair of processes that take themselves for the same member.
 pub(super) fn twins(survey: &ClusterReports) -> Vec<Finding> {
     let remedy = "Choose the one whose data is wanted. Save a snapshot of the other, stop it, delete its data, and add it as a new \
-                  member. If no data is wanted, see docs/production.md#start-over.";
+                  member. If no data is wanted, see docs/by-hand.md#start-over.";
     let findings = survey.twins.iter().map(|(one, other)| {
         let text = format!(
             "{one} and {other} have the same member id, but separate data. Each was first started alone with the same settings, \
@@ -93,12 +93,12 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
     let (cause, mut remedy) = wait.explain();
     if has_quorum && wait.assumes_lost_quorum() {
         remedy = "A quorum serves without this member, so leave the others as they are. Check its --initial-cluster, its data \
-                  directory and its links. If it is of an earlier cluster, see docs/recovery/replace-member.md.";
+                  directory and its links. If it is of an earlier cluster, see docs/recovery/member-down.md#replace-the-member.";
     } else if has_quorum && wait.is_adopting() {
         // In a healthy migration from etcd, the last member to convert its files is in this state too, but
         // needs only time.
         remedy = "A quorum serves without this member, so leave the others as they are. If its log keeps repeating \"waiting for a \
-                  member\", as after `kelson leave` on this member alone, replace it: see docs/recovery/replace-member.md. \
+                  member\", as after `kelson leave` on this member alone, replace it: see docs/recovery/member-down.md#replace-the-member. \
                   Otherwise let it finish its conversion.";
     }
     let peers = wait.peers.iter().map(|peer| format!(" Peer {}: {}.", peer.peer, peer.state));

@@ -36,7 +36,10 @@ pub const COMMAND: Command = Command {
     synopsis: "[flags]",
     summary: "Check every member of a running cluster, and say what to do.",
     about: "Check every member of a running cluster, which it finds through the endpoints. Exits with 1 if there is a \
-            fault, and with 0 if there is only advice. With auth enabled, this needs the root role.",
+            fault, and with 0 if there is only advice. With auth enabled, this needs the root role.\n\
+         Besides each member's own problems, it checks for a split cluster, slow links, clocks or settings \
+         that differ, missing backups and unprotected ports. One endpoint is usually enough, but pass all \
+         of them if you suspect a split.",
     takes: Takes::Operands(&[]),
     flags: &[&Flag::with_variables(ETCDCTL, [WRITE_OUT]), connection::FLAGS],
     run,

@@ -141,7 +141,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
 
 /// The remedy for a member that does not belong to the quorum that serves.
 const REPLACE_ODD_MEMBER: &str = "Leave the members that serve as they are. Stop this one, set its data aside, and replace it: see \
-                                  docs/recovery/replace-member.md.";
+                                  docs/recovery/member-down.md#replace-the-member.";
 
 /// Returns the finding that the member of `report` runs on the data of another cluster than the `serving`
 /// one, which expects a member at its peer URL.
@@ -180,8 +180,8 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
             &side.reports,
             (Check::ARCHIVE_SETTINGS, "continuous backup"),
             archive,
-            "Give all the same --archive-url, because the archive stops while a member without it leads. After `kubeadm \
-             join`, run `kelson cluster pull` and `kelson cluster apply`.",
+            "Give all the same --archive-url, because a member without it cannot upload the changes when the \
+             others fail. After `kubeadm join`, run `kelson cluster pull` and `kelson cluster apply`.",
         ),
         difference(
             &side.reports,

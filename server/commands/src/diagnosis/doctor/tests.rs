@@ -497,6 +497,7 @@ fn a_voter_without_the_archive_of_the_others_gets_advice_unless_it_is_a_witness(
         report.archive = Some(Default::default());
     }
     assert_eq!(labels(reports.clone()), "archive_settings");
+    assert!(findings(reports.clone())[0].remedy.contains("cannot upload the changes when the others fail"));
     for report in &mut reports {
         report.members[2].is_witness = true;
     }

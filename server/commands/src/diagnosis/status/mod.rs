@@ -28,7 +28,9 @@ pub const COMMAND: Command = Command {
     name: "status",
     synopsis: "[flags]",
     summary: "Show the status of a running member, or serve its status page on loopback.",
-    about: "Print the status page's data of the first endpoint that responds, with the heaviest clients and reads of all members. With auth enabled, this needs the root role.",
+    about: "Print the status page's data of the first endpoint that responds, with the heaviest clients and reads of all members. With auth enabled, this needs the root role.\n\
+         The exit status is 0 even if the report lists problems. A member with --listen-client-http-urls \
+         serves the report only on those URLs.",
     takes: Takes::Operands(&[]),
     flags: &[&Flag::with_variables(ETCDCTL, [
         PREFIX.help(r"Break down the keys, writes and reads below this prefix. \xNN stands for any byte."),

@@ -39,7 +39,9 @@ pub const COMMAND: Command = Command {
     summary: "Follow a running etcd member, and compare Kelson's results with its.",
     about: "Follow a running etcd member, replay its log into a Kelson store, and compare the two. It only reads from \
             etcd, at the endpoint that is this member's. With auth enabled, this needs the root role.\n\
-            Exits with 0 after SIGTERM or SIGINT, and with 1 at a difference or an error.",
+            Exits with 0 after SIGTERM or SIGINT, and with 1 at a difference or an error.\n\
+         The shadow resumes after a restart, and takes a new snapshot if it cannot follow the log. To \
+         start over, delete its directory. The metrics kelson_shadow_* include its lag.",
     takes: Takes::Operands(&[]),
     flags: &[options::FLAGS, connection::FLAGS],
     run: |arguments, _| shadow(Options::of(arguments)?),

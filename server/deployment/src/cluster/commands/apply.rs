@@ -31,7 +31,13 @@ pub(super) const APPLY: Command = Command {
          members that are down. Restart the members that differ from the cluster directory or from their \
          installed binary, one at a time and the leader last.\n\
          A member is stopped only while the other healthy members are a quorum. If a member fails after a \
-         change, or can no longer back up, its settings are rolled back.",
+         change, or can no longer back up, its settings are rolled back.\n\
+         Each changed backup destination is tested from the hosts before the first restart. Afterwards, a \
+         backup counts as broken if the archive reports an error for 10 s, or if the first scheduled \
+         backup in a new directory fails. An archive that was already failing does not block other \
+         changes. If no member is left running with a new value, the old one is restored in DIR too.\n\
+         The kelson.env files have the syntax of systemd's EnvironmentFile=, and replace the Debian \
+         package's kelson.yaml. A host that already has Kelson keeps its binary.",
     takes: Takes::Operands(&["directory"]),
     flags: &[&[SET], CONSENT, CONNECTION],
     run: apply,

@@ -59,7 +59,10 @@ pub(super) const REPLACE: Command = Command {
     summary: "Replace a member that has lost its disk or its host.",
     about: "Remove the member from the cluster, move any remaining data to member.old.N, and add the member \
          again: on the same host, or on the host at ADDRESS. A member that is healthy at that address is not \
-         replaced. The other members must have a quorum.",
+         replaced. The other members must have a quorum.\n\
+         The new member gets its settings and certificates from DIR, and expired certificates are renewed. \
+         A new data or WAL directory takes effect. With ADDRESS, this also moves a healthy member, and \
+         revokes the old host's peer certificate.",
     takes: Takes::Operands(&["directory", "NAME[=ADDRESS]"]),
     flags: &[CONSENT, CONNECTION],
     run: replace,

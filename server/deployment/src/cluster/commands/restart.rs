@@ -21,7 +21,8 @@ pub(super) const COMMAND: Command = Command {
     synopsis: "DIR [NAME...] [flags]",
     summary: "Restart the members one at a time, or reboot their hosts.",
     about: "Restart all members, or the named ones, one at a time and the leader last. A member is stopped \
-         only while the other healthy members are a quorum. No setting is changed.",
+         only while the other healthy members are a quorum. No setting is changed.\n\
+         With --reboot, the command stops if a host has not come back after 30 minutes.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
         Flag::switch("reboot", "false", "Reboot each member's host, and wait until the member is healthy again."),

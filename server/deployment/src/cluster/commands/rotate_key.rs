@@ -74,7 +74,7 @@ fn add_key(directory: &mut Directory, layout: &Layout) -> anyhow::Result<()> {
     for member in &layout.members {
         let file = member.key_file.as_ref().with_context(|| {
             format!(
-                "the data keys of {} are not in its directory; see docs/storage.md#rotate-the-key",
+                "the data keys of {} are not in its directory; see docs/by-hand.md#encrypt-the-data",
                 member.name
             )
         })?;

@@ -55,7 +55,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
             )),
             Reach::Reachable(host) if host.data == Data::Incomplete && !host.is_running() => Some(format!(
                 "a new cluster is bootstrapped only on empty hosts, but {name} has data. To move that data \
-                 aside, see docs/production.md#start-over"
+                 aside, see docs/by-hand.md#start-over"
             )),
             Reach::Reachable(_) => None,
         }
@@ -98,7 +98,7 @@ pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
         }
         Some(reachable) => Next::Refuse(format!(
             "{} has data and does not respond, so the empty members are not started. 'journalctl -u kelson' \
-             on its host shows the cause. To move the data aside, see docs/production.md#start-over",
+             on its host shows the cause. To move the data aside, see docs/by-hand.md#start-over",
             reachable.machine.name
         )),
     })

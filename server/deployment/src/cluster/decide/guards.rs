@@ -109,7 +109,7 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
         return Some(format!(
             "a 'kelson cluster restore' is unfinished, so the hosts have data from two clusters ({}). Run \
              that command again. To roll back to the old data instead, see \
-             docs/recovery/abandon.md",
+             docs/by-hand.md#abandon-a-recovery",
             owners.collect::<Vec<_>>().join(", ")
         ));
     }

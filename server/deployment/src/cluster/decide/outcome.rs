@@ -178,7 +178,7 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
             "no host is reachable over SSH, so the state of the cluster is unknown. Check that you can log \
              in to the addresses in cluster.env as the SSH_USER of that file. If the members have changed, \
              run {}. If their disks have new addresses, see \
-             docs/recovery/new-addresses.md. If all hosts are lost, see \
+             docs/recovery/lost-quorum.md#the-hosts-have-new-addresses. If all hosts are lost, see \
              docs/recovery/restore.md#restore-on-new-hosts",
             situation.command("pull", "ADDRESS")
         );

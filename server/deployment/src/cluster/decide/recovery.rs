@@ -104,7 +104,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     {
         // The recovery would stop that process, and the kernel would then free the deleted files.
         Some(format!(
-            "the files of {} were deleted, and its process may hold the last copy of the data; see docs/recovery/deleted-files.md",
+            "the files of {} were deleted, and its process may hold the last copy of the data; see docs/recovery/member-down.md#files-were-deleted",
             reachable.machine.name
         ))
     } else if surviving_voters.len() >= quorum {
@@ -126,10 +126,12 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         ))
     } else if survivors(situation).next().is_none() {
         let caution = match situation.reachable().any(|reachable| reachable.host.data == Data::Incomplete) {
-            true => " that can be forced. If a host has etcd's files, first see docs/migration/lost-host.md",
+            true => {
+                " that can be forced. If a host has etcd's files, first see docs/migration-by-hand.md#a-host-is-lost"
+            }
             false => {
                 ". If a member's address has changed, first see \
-                 docs/recovery/cluster-directory.md"
+                 docs/recovery/lost-directory.md"
             }
         };
         Some(format!("no host has a member's data{caution}. Run {}", situation.command("restore", "FILE")))
@@ -208,7 +210,7 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
         format!(
             "the old cluster has a quorum again ({others}), and may have acknowledged writes that {name} \
              does not have. To keep the old cluster, run only its members, as described in \
-             docs/recovery/abandon.md, and then run {}. To discard those writes and continue from \
+             docs/by-hand.md#abandon-a-recovery, and then run {}. To discard those writes and continue from \
              the data of {name}, stop the members of the old cluster, and add --without {others}",
             situation.command("replace", &survivor.name),
             name = survivor.name,

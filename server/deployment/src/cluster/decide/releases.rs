@@ -17,7 +17,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     if let Some(binary) = binary.filter(|binary| is_too_old(binary)) {
         return Some(format!(
             "this would install Kelson {binary}, but the commands of {KELSON_VERSION} manage only {PREVIOUS_RELEASE} and \
-             later. Run the command with the binary of {binary} itself. See docs/upgrades.md"
+             later. Run the command with the binary of {binary} itself. See docs/changes.md#upgrade"
         ));
     }
     // A quorum that serves without such a member has already refused it, and the run may repair it.
@@ -35,7 +35,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         };
         Some(format!(
             "{name} runs Kelson {version}, which cannot share a cluster with {other}. {remedy}. To skip releases in an \
-             upgrade, stop all members, and run this command again. See docs/upgrades.md"
+             upgrade, stop all members, and run this command again. See docs/changes.md#upgrade"
         ))
     })
 }

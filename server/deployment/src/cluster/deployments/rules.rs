@@ -1,6 +1,20 @@
 //! Decides for one value whether a machine gets the cluster directory's. No I/O.
 //!
-//! `docs/production.md` has these rules as a table.
+//! The hosts record which values have been deployed, so a command can tell a new edit from an outdated copy
+//! of the cluster directory. This is what happens to a value in which the copy differs from a host:
+//!
+//! | The copy's value | `apply` | `replace` | `recover` and `restore` |
+//! |---|---|---|---|
+//! | is new | deploys it | deploys it to the replaced member | leave it to `apply`, unless it is a new data or WAL directory |
+//! | was deployed last, and the host has missed it | deploys it | deploys it | deploy it |
+//! | was replaced by a later value | refuses | keeps the host's | keep the host's |
+//! | was rolled back, because a member failed with it | tries it again | keeps the host's | keep the host's |
+//! | differs from an edit on the host | deploys it | keeps the host's | keep the host's |
+//!
+//! A command that would keep the host's value refuses instead if that is impossible or unsafe: if the host
+//! was reinstalled, if the value is the data or WAL directory, or if the later value came from `--set`.
+//! `--allow-revert` and `--set` deploy an earlier value on purpose. No flag reverts a revocation, a renewed
+//! certificate or a change of the members.
 
 use super::record::Standing;
 

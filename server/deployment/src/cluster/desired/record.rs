@@ -81,7 +81,7 @@ impl MigrationRecord {
             Some(_) => Ok(()),
             None => Err(anyhow!(
                 "'kelson cluster {command} {}' is unfinished. Run that command again. If it cannot succeed, see \
-                 docs/migration/lost-host.md",
+                 docs/migration-by-hand.md#a-host-is-lost",
                 world.directory
             )),
         }
@@ -252,7 +252,7 @@ impl Record {
             )),
             None => Err(anyhow!(
                 "a 'kelson cluster recover' is unfinished. Run that command again. To roll back to the old \
-                 data instead, see docs/recovery/abandon.md"
+                 data instead, see docs/by-hand.md#abandon-a-recovery"
             )),
         }
     }

@@ -58,7 +58,7 @@ pub(crate) fn before_migration(fleet: &mut Fleet) -> Report {
     if fleet.has_static_pods() && fleet.states().any(|state| matches!(state.manager, Manager::Unit(_))) {
         findings.problem(
             "Some members are static pods, and others run under systemd. Migrate such a cluster \
-             by hand; see docs/migration/by-hand.md.",
+             by hand; see docs/migration-by-hand.md.",
         );
     }
     if !fleet.world().serving(Server::Etcd).is_empty() {
@@ -83,9 +83,9 @@ pub(crate) fn of_leave(fleet: &mut Fleet, image: Option<String>) -> Report {
         let text = format!("{}: its data cannot be converted ({cause}).", fleet.sites[*index].name);
         // Kelson can take over again from an etcd that fails only if every member was converted.
         match can_replace {
-            true => report
-                .findings
-                .problem(format!("{text} First replace the member; see docs/recovery/replace-member.md.")),
+            true => report.findings.problem(format!(
+                "{text} First replace the member; see docs/recovery/member-down.md#replace-the-member."
+            )),
             false => report.findings.warnings.push(format!("{text} This member is not rolled back.")),
         }
     }

@@ -271,7 +271,7 @@ fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
 /// can have the ids of the adopted one, so a majority of them would pass for a finished rollback.
 fn exclude_rebuilt_machines(sites: &mut [Site]) {
     const CAUSE: &str = "its etcd was not part of the migration, and does not have the cluster's data; see \
-         docs/migration/rebuilt-host.md";
+         docs/migration-by-hand.md#a-host-was-rebuilt-with-etcd";
     if !sites.iter().any(Site::is_on_kelson) {
         return;
     }

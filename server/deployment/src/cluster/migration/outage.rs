@@ -1,5 +1,5 @@
-//! [`Outage`]: the time in which clients cannot write, as the plans announce it. `docs/performance.md` has
-//! the measurements behind the numbers.
+//! [`Outage`]: the time in which clients cannot write, as the plans announce it.
+//! `docs/reference/performance.md` has the measurements behind the numbers.
 
 use std::time::Duration;
 

@@ -34,7 +34,7 @@ pub(super) fn foreign(
     own_clusters: &BTreeSet<String>,
     directory: &str,
 ) -> Option<String> {
-    const SET_ASIDE: &str = "move that data aside as described in docs/production.md#start-over";
+    const SET_ASIDE: &str = "move that data aside as described in docs/by-hand.md#start-over";
     let address = &member.address;
     if facts.was_static_pod {
         return Some(format!(
@@ -52,7 +52,7 @@ pub(super) fn foreign(
     if facts.is_etcds {
         return Some(format!(
             "{address} is set up to run etcd. To migrate its cluster to Kelson, run 'kelson cluster adopt \
-             {directory}'. If the other members run Kelson, see docs/migration/member-left-behind.md"
+             {directory}'. If the other members run Kelson, see docs/migration-by-hand.md#a-member-stays-behind"
         ));
     }
     if !facts.is_running && facts.data == Data::None && !facts.has_data_elsewhere {
@@ -85,7 +85,7 @@ pub(super) fn foreign(
         Some(format!(
             "{address} has files in {} that are not this member's. Check the address. If a playbook started \
              a new etcd there, stop that etcd and move its files aside as described in \
-             docs/migration/rebuilt-host.md",
+             docs/migration-by-hand.md#a-host-was-rebuilt-with-etcd",
             member.data_dir
         ))
     } else {

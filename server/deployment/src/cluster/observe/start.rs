@@ -41,7 +41,7 @@ fn missing_files(member: &DesiredMember, facts: &Facts, directory: &str) -> Opti
         text += &format!(
             ". Its certificates must be valid for the host of {}; see docs/security.md#certificates-from-your-own-ca. If the keys of \
              Kelson's own CAs are lost, run 'kelson cluster remove {directory} {name}', and add it again only once both runs of 'kelson \
-             cluster rotate-ca {directory}' have finished; see docs/production.md#replace-the-cas",
+             cluster rotate-ca {directory}' have finished; see docs/changes.md#replace-the-cas",
             peer_urls.join(",")
         );
     }
@@ -53,7 +53,7 @@ fn taken_port(member: &DesiredMember, facts: &Facts) -> Option<String> {
     let address =
         addresses.find(|address| facts.listeners.iter().any(|listener| listener.takes(**address)))?;
     let page = match member.files.contains_key(ETCD_UNIT_FILE) {
-        true => "docs/migration/rebuilt-host.md",
+        true => "docs/migration-by-hand.md#a-host-was-rebuilt-with-etcd",
         false => "docs/migration.md",
     };
     Some(format!(

@@ -105,7 +105,7 @@ impl Host {
 
     /// Checks that etcd's quota and the disk have room for data of which `used_bytes` are in use.
     fn check_room(&self, used_bytes: u64, free_bytes: Option<u64>, findings: &mut Findings) {
-        // docs/storage.md has this margin.
+        // docs/reference/limits.md has this margin.
         let etcd_bytes = used_bytes + used_bytes / 50;
         let quota = match self.etcds_quota().and_then(|text| quantity::signed_size(&text).ok()) {
             None | Some(0) => QUOTA_BYTES_DEFAULT,

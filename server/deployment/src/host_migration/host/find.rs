@@ -66,7 +66,7 @@ fn without_record(
         Some(etcd_settings) => (etcd_settings.data_dir(), kelson_settings),
         None if is_etcd_in_charge && kelson_settings.variables.is_empty() => bail!(
             "it does not run etcd as {}.service or as kubeadm's static pod. For another unit, pass --unit. \
-             For a container, see docs/migration/by-hand.md",
+             For a container, see docs/migration-by-hand.md",
             unit.name
         ),
         None => (kelson_dir, kelson_settings),
@@ -181,7 +181,7 @@ impl Host {
             _ if is_etcd_in_charge && etcd.is_some() && !kelson_unit.is_blocked() => bail!(
                 "the main process of {name}.service is not etcd. The unit may start etcd in a container, or \
                  through a script without exec. This command cannot migrate such an etcd; see \
-                 docs/migration/by-hand.md"
+                 docs/migration-by-hand.md"
             ),
             _ => without_record(&unit, is_kelson_in_charge, is_etcd_in_charge)?,
         };

@@ -109,7 +109,7 @@ impl Service {
             self.check_visible(path, findings);
         }
         self.check_own_user(etcd, setup, findings);
-        // The commands of docs/recovery.md read these as variables of the environment file.
+        // The commands of docs/by-hand.md read these as variables of the environment file.
         let settings = &mut setup.settings;
         for name in ["name", "initial-cluster", "initial-advertise-peer-urls"] {
             settings.set(name, settings.setting(name).as_deref());

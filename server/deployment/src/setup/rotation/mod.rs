@@ -450,7 +450,7 @@ fn own_cas(directory: &Directory, stem: &str, logged_cas: &[String]) -> anyhow::
     });
     if bundle.is_empty() {
         bail!(
-            "{} has no CA of 'kelson init', so the CAs need the steps in docs/security.md#rotating-certificates",
+            "{} has no CA of 'kelson init', so the CAs need the steps in docs/by-hand.md#rotate-certificates",
             directory.show(&path)
         );
     }

@@ -1,4 +1,5 @@
-//! Distributed tracing over OTLP. `docs/monitoring.md` lists the spans.
+//! Distributed tracing over OTLP. Besides etcd's spans, a trace has one for each stage in which a call can
+//! wait. No call waits for the collector.
 //!
 //! [`Tracer`] decides which calls are traced. A [`Span`] travels with the call's context, and is a null
 //! pointer for all other calls. `operations.rs` has etcd's spans, `proposal.rs` the stages of a write, and

@@ -58,7 +58,7 @@ fn gate_row(gate: &Gate) -> String {
         Some(reason) => ("no effect", sentence(reason)),
         None if gate.name == "LeaseCheckpoint" => (
             "served",
-            "[Lease checkpoints](configuration.md#lease-checkpoints). Off by default in etcd.".to_owned(),
+            "[Lease checkpoints](reference/guarantees.md#leases-locks-and-elections). Off by default in etcd.".to_owned(),
         ),
         None => ("served", "As in etcd.".to_owned()),
     };

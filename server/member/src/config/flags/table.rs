@@ -63,17 +63,23 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             WithoutEffect("the first election uses the normal timeout"),
             "Shorten the first election timeout after startup."),
         flag("listen-peer-urls", Urls, "http://localhost:2380", Served,
-            "URLs to listen on for peer traffic."),
+            "URLs to listen on for peer traffic. \
+             A link-local IPv6 address needs its zone, as in [fe80::1%25eth0]."),
         flag("listen-client-urls", Urls, "http://localhost:2379", Served,
-            "URLs to listen on for client traffic, both gRPC and HTTP."),
+            "URLs to listen on for client traffic, both gRPC and HTTP. \
+             The scheme is http, https, unix or unixs, and the host an IP address or localhost. An address \
+             with both http and https serves both, and its plaintext clients need no certificate."),
         flag("listen-client-http-urls", UrlsOrNone, "", Served,
             "URLs to listen on for HTTP only; if set, --listen-client-urls serve only gRPC."),
         flag("listen-metrics-urls", UrlsOrNone, "", Served,
             "Additional URLs that serve /metrics, /health, /livez and /readyz."),
         flag("max-wals", Uint, "5", Served,
-            "Maximum size of the checkpointed log, in units of 64 MiB; 0: unlimited."),
+            "Maximum size of the checkpointed log, in units of 64 MiB; 0: unlimited. \
+             Every file of the log stays open."),
         flag("auto-backup-dir", Text, "", Served,
-            "Directory for scheduled backups; empty: none are taken. Kelson only."),
+            "Directory for scheduled backups; empty: none are taken. \
+             Members can share it. A failed backup is retried within 5 minutes, and one taken without a \
+             leader is marked '.stale'. Kelson only."),
         flag("auto-backup-interval", Duration, "1h", Served,
             "Time between two scheduled backups; at least 1s. Kelson only."),
         flag("auto-backup-retention", Uint, "24", Served,
@@ -83,17 +89,22 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("archive-retention", Text, "7d", Served,
             "How far back the archive reaches; from 1m to 90d. Kelson only."),
         flag("archive-recipient", Text, "", Served,
-            "Public age keys, separated by commas, that encrypt the archive and scheduled backups. Kelson only."),
+            "Public age keys, separated by commas, that encrypt the archive and scheduled backups. \
+             Line breaks separate keys too, and lines that start with # are skipped. Kelson only."),
         flag("allow-plaintext-backups", Bool, "false", Served,
             "Write backups without --archive-recipient, even if the data or the archive is encrypted. Kelson only."),
         flag("response-memory-bytes", Uint, "0", Served,
             "Memory for responses that clients have not read yet; 0: 1 GiB; at least 16 MiB. Kelson only."),
         flag("worker-threads", Text, "auto", Served,
-            "Threads that serve client connections; 0: the main thread does; auto: none below 4 cores, else the cores minus 2, up to 16. Kelson only."),
+            "Threads that serve client connections; 0: the main thread does; auto: none below 4 cores, else the cores minus 2, up to 16. \
+             A connection stays on one thread. The cgroup's CPU limit counts, and GOMAXPROCS does not. \
+             Kelson only."),
         flag("cache-bytes", Uint, "0", Served,
             "Cache size for database pages, records, events and log entries; 0: 32 MiB. Kelson only."),
         flag("reclaim-space", Bool, "true", Served,
-            "Return free database pages to the file system by punching holes. Kelson only."),
+            "Return free database pages to the file system by punching holes. \
+             That can stall fsyncs for about 100 ms on a file system that is mounted with 'discard'. \
+             Kelson only."),
         flag("fairness", Bool, "true", Served,
             "Share writes, long reads and response memory fairly among clients under overload. Kelson only."),
         flag("client-failover", Bool, "true", Served,
@@ -103,7 +114,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("compression", Bool, "true", Served,
             "Compress database rows and the commands of this member's clients. Kelson only."),
         flag("encryption-key-file", Text, "", Served,
-            "File with the keys of encryption at rest: 32 bytes in base64 per line, newest first. Kelson only."),
+            "File with the keys of encryption at rest: 32 bytes in base64 per line, newest first. \
+             The first key encrypts, and all decrypt. Lines that start with # are skipped. Kelson only."),
         flag("encryption-key-command", Text, "", Served,
             "Shell command that prints the keys, in place of --encryption-key-file. Kelson only."),
         flag("lease-checkpoint-interval", Duration, "5m", Served,
@@ -115,7 +127,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("quota-prefix-bytes", Text, "", Served,
             "Limits on the live data below prefixes, as 'PREFIX=BYTES,...'; a final '*/' limits each child. Repeatable. Kelson only."),
         flag("compact-near-quota", Bool, "false", Served,
-            "Discard the oldest history when the database nears --quota-backend-bytes. Kelson only."),
+            "Discard the oldest history when the database nears --quota-backend-bytes. \
+             The last 10 s are always kept. Kelson only."),
         flag("backend-bbolt-freelist-type", Text, "map", WithoutEffect("the storage engine is not bbolt"),
             ""),
         flag("backend-batch-interval", Duration, "0s", OWN_CHECKPOINT, ""),
@@ -169,7 +182,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("self-add", Bool, "false", Served,
             "With --self-heal and peer certificates, add this member if the cluster lacks it, and let peers do so. Kelson only."),
         flag("self-add-instance", Text, "", Served,
-            "Identifies this pod or machine; a removed member adds itself again only once it changes. Kelson only."),
+            "Identifies this pod or machine; a removed member adds itself again only once it changes. \
+             Its old data then moves to member.removed. It cannot be combined with --wal-dir. Kelson only."),
         flag("self-add-rejoin-delay", Duration, "0s", Served,
             "With --self-add-instance, a removed member that still runs after this time adds itself again; 0s: never. Kelson only."),
         flag("self-add-seeds", Text, "", Served,
@@ -205,7 +219,9 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("discovery-password", Text, "", Served, "Password of --discovery-user."),
         flag("discovery-fallback", OneOf(&["exit", "proxy"]), "exit", NO_V2_DISCOVERY, ""),
         flag("discovery-srv", Text, "", Served,
-            "Domain whose SRV records list the members, in place of --initial-cluster."),
+            "Domain whose SRV records list the members, in place of --initial-cluster. \
+             The member exits if no record is its own within 30 s. Without --peer-trusted-ca-file, peers' \
+             certificates must also be valid for this domain."),
         flag("discovery-srv-name", Text, "", Served,
             "Suffix of the SRV service names, as in '_etcd-server-SUFFIX'."),
         flag("v2-deprecation", OneOf(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only",
@@ -234,7 +250,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
         flag("peer-client-cert-auth", Bool, "false", Served,
             "Require peer certificates; needs --peer-trusted-ca-file."),
         flag("peer-trusted-ca-file", Text, "", Served,
-            "CA bundle (PEM) for peer certificates. If set, every TLS peer must present one."),
+            "CA bundle (PEM) for peer certificates. If set, every TLS peer must present one. \
+             If empty, the system's CAs verify the peers that this member dials."),
         flag("peer-client-cert-file", Text, "", Served,
             "Certificate (PEM) for outgoing peer connections; empty: --peer-cert-file."),
         flag("peer-client-key-file", Text, "", Served, "Private key (PEM) of --peer-client-cert-file."),
@@ -260,7 +277,10 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             "Host names accepted in HTTP/1 requests without TLS, comma-separated; '*': all. If empty, only browsers are \
              restricted: to IP addresses, localhost and the advertised names."),
         flag("auth-token", Text, "simple", Served,
-            "Kind of token: 'simple', or 'jwt,sign-method=ALGORITHM,pub-key=FILE,priv-key=FILE,ttl=DURATION'."),
+            "Kind of token: 'simple', or 'jwt,sign-method=ALGORITHM,pub-key=FILE,priv-key=FILE,ttl=DURATION'. \
+             ALGORITHM is HS, RS or PS with 256, 384 or 512, or ES256, ES384 or EdDSA. For HS, priv-key \
+             holds the secret. Without priv-key, the member only verifies tokens, which need the claims \
+             username, revision and exp. The default ttl is 5m."),
         flag("auth-root-password-file", Text, "", Served,
             "If auth is disabled at startup, enable it before serving; a missing user root gets this file's password. Kelson only."),
         flag("bcrypt-cost", Uint, "10", Served,

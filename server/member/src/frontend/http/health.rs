@@ -1,5 +1,9 @@
 //! `/health`, `/livez` and `/readyz`. The responses match etcd's byte for byte, for kubelets and load
 //! balancers.
+//!
+//! `/health?serializable=true` needs no leader and ignores a stalled disk, and `/health?exclude=NOSPACE`
+//! ignores that alarm. With the default timers, a disk is stalled when the WAL makes no progress for 2 s, or
+//! the database for 5 s.
 
 use std::fmt::Write;
 

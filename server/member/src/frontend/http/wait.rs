@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::{Reply, reply};
 
 /// The page of the manual that lists the reasons.
-pub const LINK: &str = "docs/monitoring.md#a-member-that-waits";
+pub const LINK: &str = "docs/reference/problems.md";
 
 /// Declares [`Reason`], with the name, the meaning and the remedy of each.
 macro_rules! reasons {
     ($($variant:ident $name:literal $meaning:literal $remedy:literal,)*) => {
-        /// What a member waits for. `docs/monitoring.md` lists the names.
+        /// What a member waits for. `docs/reference/problems.md` lists the names.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Reason {
             $(#[doc = $meaning] $variant,)*
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn the_manual_lists_every_reason() {
         let manual =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring.md"))
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/problems.md"))
                 .unwrap();
         for [name, ..] in Reason::ALL.iter().map(|reason| reason.texts()) {
             assert!(manual.contains(&format!("| `{name}` |")), "{name}");

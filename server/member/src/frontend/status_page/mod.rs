@@ -1,4 +1,4 @@
-//! The status page: its files, its data as JSON, and its login. `docs/status.md` describes them.
+//! The status page: its files, its data as JSON, and its login. `docs/monitoring.md` describes them.
 //!
 //! | file | role |
 //! |---|---|

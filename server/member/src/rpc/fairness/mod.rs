@@ -1,5 +1,5 @@
-//! [`Fairness`]: shares a member among its clients when they ask for more than it can do. `docs/fairness.md`
-//! describes the rules.
+//! [`Fairness`]: shares a member among its clients when they ask for more than it can do.
+//! `docs/reference/limits.md` describes the rules.
 //!
 //! | file | role |
 //! |---|---|

@@ -4,6 +4,10 @@
 //! A connection outlives the expiry of its certificate. Without this table, that expiry would show only at
 //! the next restart of a member, which locks the client out. The table decides nothing: no connection is
 //! refused, closed or delayed because of it.
+//!
+//! The table covers the clients of the last day, from any CA, so a warning ends within a day after its client
+//! reconnects with a new certificate. Certificates that were issued for 100 days or less are not reported,
+//! because programs renew those.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -186,7 +186,7 @@ fn lost_data(backup: &str) -> Problem {
     let text = format!(
         "this data directory is empty, but this cluster has run before: {backup}. If the data volume is not mounted, mount \
          it and restart this member. If other members still have the data, start them, and replace this one. If the data \
-         is lost, stop all members and run `kelson snapshot restore --replace`; see docs/backup.md, or docs/helm.md for \
+         is lost, stop all members and run `kelson snapshot restore --replace`; see docs/by-hand.md#restore-a-snapshot, or docs/helm.md for \
          the Helm chart. To start a new, empty cluster instead, restart all members with a new --initial-cluster-token, \
          which is the value clusterToken in the Helm chart"
     );

@@ -9,8 +9,8 @@ pub(crate) mod world;
 use self::steps::{CLIENTS, KEYS, Play, RANGES, Start, Step, Write};
 use self::world::Chronicle;
 
-/// Runs the steps that `choose` selects, and panics if a watch guarantee (`docs/guarantees.md`) is violated.
-/// `choose(n)` returns a number below `n`, or `None` to end the run.
+/// Runs the steps that `choose` selects, and panics if a watch guarantee (`docs/reference/guarantees.md`) is
+/// violated. `choose(n)` returns a number below `n`, or `None` to end the run.
 pub fn play(mut choose: impl FnMut(usize) -> Option<usize>) {
     let mut number = |end: usize| choose(end).unwrap_or(0);
     let store = Chronicle::new(1 + number(5), 100 + 16 * number(120));

@@ -36,7 +36,10 @@ pub(super) const COMMAND: Command = Command {
     about: "For each resource of Kubernetes, print the number and size of its live keys, the size of its history, and how \
             many objects are stored in each API version or with each encryption key. Other keys are grouped by their first \
             two parts. No other part of a value is printed.\n\
-            Compressed or piped input is unpacked in $TMPDIR.",
+            Compressed or piped input is unpacked in $TMPDIR.\n\
+         The cluster no longer needs an encryption key or a version of a CRD once a new snapshot has no \
+         keys in that form, but older backups still do. An encrypted object does not reveal its version, \
+         and KMS encryption shows only its provider. CBOR and damaged objects count as unreadable.",
     takes: Takes::Operands(&["file"]),
     flags: &[&[
         PREFIX,

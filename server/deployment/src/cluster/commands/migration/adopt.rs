@@ -43,7 +43,13 @@ pub(crate) const COMMAND: Command = Command {
          etcd.\n\
          etcd must run under systemd, or as kubeadm's static pod. Kelson keeps etcd's user, files and paths, \
          except with Debian's etcd package (see --in-place). DIR is a new directory. The credentials must \
-         be those of etcd's root user.",
+         be those of etcd's root user.\n\
+         The hosts keep those credentials only while the command runs. The automatic rollback begins if a \
+         member exits, if the data of a majority differs from etcd's, or after 15 s plus three election \
+         timeouts without progress.\n\
+         With kubeadm, kube-apiserver is stopped too, because the kubelet would otherwise wait more than \
+         30 s for it. A kubelet that uses a kube-apiserver on another host adds about 35 s to the outage. \
+         kubectl can show the old image for some minutes, so check with `crictl ps`.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
         Flag::value("image", "", "Kelson's image, for static pods."),
@@ -115,7 +121,7 @@ fn resume(
         }
         findings.problem(
             "A migration needs a majority of the hosts. If they are lost, see \
-             docs/migration/lost-host.md.",
+             docs/migration-by-hand.md#a-host-is-lost.",
         );
         return inputs.agree(&lines, &findings).map(|_| None);
     }

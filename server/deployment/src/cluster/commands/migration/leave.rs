@@ -19,7 +19,7 @@ use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
 const NEVER_MIGRATED: &str = "None of the reachable hosts has ever run Kelson. If a playbook rebuilt them, \
-     their etcd DOES NOT HAVE THE CLUSTER'S DATA; see docs/migration/rebuilt-host.md.";
+     their etcd DOES NOT HAVE THE CLUSTER'S DATA; see docs/migration-by-hand.md#a-host-was-rebuilt-with-etcd.";
 
 #[rustfmt::skip]
 pub(crate) const COMMAND: Command = Command {
@@ -28,7 +28,10 @@ pub(crate) const COMMAND: Command = Command {
     summary: "Roll the cluster back to etcd, with its current data.",
     about: "Check that every host can run etcd, stop all members, convert the newest data, and start etcd. \
          No acknowledged write is lost. If that fails, Kelson starts again.\n\
-         If you pass the address of a host, DIR does not need to exist.",
+         If you pass the address of a host, DIR does not need to exist.\n\
+         With kubeadm, the flags that only Kelson has are removed. If the old etcd rejects others, pass a \
+         newer --image. Or edit one node's manifest at a time, and wait until its kube-apiserver is ready \
+         again, which can take two minutes.",
     takes: Takes::Between(1, usize::MAX, "a directory"),
     flags: &[&[
         Flag::value("image", "", "etcd's image, for static pods; by default the one from before the migration."),

@@ -228,7 +228,7 @@ impl MigrationInputs {
                         (Server::Etcd, Some(Server::Etcd)) => {
                             "Correct the cause, and start etcd there".to_owned()
                         }
-                        (Server::Etcd, _) => "See docs/migration/member-left-behind.md".to_owned(),
+                        (Server::Etcd, _) => "See docs/migration-by-hand.md#a-member-stays-behind".to_owned(),
                     };
                     complaints.push(format!("{}. {remedy}", migration.memory.describe(&world, &[machine])));
                 }
@@ -259,7 +259,7 @@ impl MigrationInputs {
                         format!(
                             "{stay}{cause}. NO HEALTHY MEMBER WAS FOUND. Correct the cause, and run 'kelson \
                              cluster leave {directory}' for etcd{alternative}. If a host is lost, see \
-                             docs/migration/lost-host.md"
+                             docs/migration-by-hand.md#a-host-is-lost"
                         )
                     }
                 });

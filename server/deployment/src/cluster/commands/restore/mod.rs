@@ -47,7 +47,10 @@ pub(super) const COMMAND: Command = Command {
     about: "Stop all members, restore the snapshot FILE or a point in time from the archive on each, and \
          start them. Every later write is lost. The old data is kept as member.replaced. The revision jumps \
          ahead, so that clients list again.\n\
-         The command refuses to run while a host that --without does not name is unreachable over SSH.",
+         The command refuses to run while a host that --without does not name is unreachable over SSH.\n\
+         A backup that would turn auth off, or bring back a user or a permission, is refused. Users keep \
+         their present passwords, for which DIR may need room for a copy of the backup. Running the \
+         command again finishes an interrupted restore, but starts a new one after a finished restore.",
     takes: Takes::Between(1, 2, "a directory, and a snapshot or --at"),
     flags: &[&[
         Flag::value("at", "", "Point-in-time recovery from the archive: a time, such as 2026-03-08T09:02:10Z \

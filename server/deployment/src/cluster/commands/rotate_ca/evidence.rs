@@ -115,7 +115,7 @@ fn unloaded_file(member: &DesiredMember, report: &Report) -> anyhow::Result<Opti
     if flags != BTreeSet::from(FILES.map(|(flag, _)| flag)) {
         bail!(
             "{name} does not have the four certificate files of 'kelson init', so its CAs need the steps in \
-             docs/security.md#rotating-certificates"
+             docs/by-hand.md#rotate-certificates"
         );
     }
     let flag = unloaded_flag(member, report);

@@ -31,7 +31,9 @@ pub(super) const COMMAND: Command = Command {
          issues new keys to the peers and the clients, and lists the files that each application needs.\n\
          The second run checks that no client has used the old CA within the last day. It then issues new \
          keys to the servers, drops the old CAs, and restarts the members one at a time. The old keys are \
-         kept in DIR/.rotations.",
+         kept in DIR/.rotations.\n\
+         A member forgets its clients when it restarts, so the second run then waits until each client has \
+         connected again. It cannot tell apart two programs with the same name and address.",
     takes: Takes::Operands(&["directory"]),
     flags: &[&[Flag::switch("force", "false", "Drop the old CAs even if clients may still use them, or if they have expired.")], CONSENT, CONNECTION],
     run,

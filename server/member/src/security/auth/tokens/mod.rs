@@ -3,6 +3,12 @@
 //!
 //! A token is self-contained, so a login writes nothing to the log, and every member can verify it after any
 //! restart. A JWT expires by the wall clock, and a simple token by one of the token clocks in `clocks.rs`.
+//!
+//! A copy of a data directory contains the key that signs simple tokens. A password change ends the tokens
+//! that such a key has signed. `auth disable` and `auth enable` replace the key, and so does the removal of a
+//! member, after which the old key works for one more TTL. A forced clone generates its own key, but its disk
+//! can still hold the old one, and a shared JWT key signs for any user. So a clone needs new passwords and
+//! its own JWT key.
 
 mod clocks;
 mod jwt;
