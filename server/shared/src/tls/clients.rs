@@ -9,6 +9,10 @@
 //! certificate counts, and not its intermediates. An entry without a connection goes once the same name has
 //! connected from the same address with another certificate. The doctor applies that rule across the members,
 //! but a member's gauge cannot, so an alert can outlast the doctor's advice by a day.
+//!
+//! The table covers the clients of the last day, from any CA, so a warning ends within a day after its client
+//! reconnects with a new certificate. Certificates that were issued for 100 days or less are not reported,
+//! because programs renew those.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

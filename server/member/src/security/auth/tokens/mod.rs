@@ -8,6 +8,12 @@
 //! extensions. A password change ends a user's tokens, and unlike in etcd it ends a JWT for administrative
 //! calls too. A keepalive stream then ends at its next renewal. A snapshot or a range that is already being
 //! sent completes, because it has only data from before the change.
+//!
+//! A copy of a data directory contains the key that signs simple tokens. A password change ends the tokens
+//! that such a key has signed. `auth disable` and `auth enable` replace the key, and so does the removal of a
+//! member, after which the old key works for one more TTL. A forced clone generates its own key, but its disk
+//! can still hold the old one, and a shared JWT key signs for any user. So a clone needs new passwords and
+//! its own JWT key.
 
 mod clocks;
 mod jwt;
