@@ -67,8 +67,8 @@
 //! # Invariants
 //!
 //! Log positions obey `purged <= durable checkpoint <= applied <= committed`, which `log/watermarks.rs`
-//! asserts. A local error that could break a guarantee of `docs/guarantees.md` stops the member through
-//! [`runtime::fault`].
+//! asserts. A local error that could break a guarantee of `docs/reference/guarantees.md` stops the member
+//! through [`runtime::fault`].
 //!
 //! # Differences from the Raft paper
 //!

@@ -9,7 +9,7 @@ use kelson_storage::revision::Revision;
 use kelson_storage::store::{Store, StoreOptions};
 use kelson_storage::tables::{LeaseRow, Row, WriteBatch};
 
-/// The bound that `docs/storage.md` states.
+/// The bound that `docs/reference/limits.md` states.
 #[test]
 fn a_snapshot_exceeds_the_bytes_in_use_by_at_most_2_percent_and_64_kib() {
     for (rows, row_bytes, leases) in [

@@ -63,7 +63,7 @@
 //!   continued without it, before it can depose that quorum's leader.
 //!
 //! `restore.rs` covers the restore of all members from copies. `docs/internals/lost-disks.md` compares all
-//! mechanisms, and `docs/operations.md` lists the losses that no peer can detect.
+//! mechanisms, and `docs/reference/guarantees.md` lists the losses that no peer can detect.
 
 mod check;
 mod evidence;

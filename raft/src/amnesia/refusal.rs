@@ -12,7 +12,7 @@ use crate::error::{lost_state, replacement_steps};
 
 /// The part of the message for a directory that has data, but less than a peer has seen.
 const OLD_COPY: &str = "this data directory is older than that run: it is an old copy, or lost writes after an fsync (to \
-                        restore all members from copies, see docs/recovery.md)";
+                        restore all members from copies, see docs/by-hand.md#restore-from-disk-snapshots)";
 /// The part of the message for a directory whose cluster was bootstrapped empty, although a peer knows this
 /// member from an earlier cluster.
 const RECREATED: &str = "this data directory is older than that run, or was recreated: its cluster was bootstrapped empty (to \

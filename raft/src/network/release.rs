@@ -40,7 +40,7 @@ pub fn skips_a_release(one: &str, other: &str) -> bool {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{peer} runs Kelson {release} and {own} runs {RELEASE}, but {REFUSAL_WORDS}. Run {PREVIOUS_RELEASE} on all members \
-     first, or stop them all and start them on {RELEASE}. See docs/upgrades.md"
+     first, or stop them all and start them on {RELEASE}. See docs/changes.md#upgrade"
 )]
 pub struct OlderPeer {
     /// The cluster of the older member.

@@ -85,7 +85,7 @@ impl FileCheck {
                     tracing::error!(
                         path = %path.display(),
                         "a file of this member was deleted, moved or replaced, refusing writes; this process may have the last \
-                         copy of the data, so save a snapshot before you stop it; see docs/recovery/deleted-files.md"
+                         copy of the data, so save a snapshot before you stop it; see docs/recovery/member-down.md#files-were-deleted"
                     );
                     disk.set_missing_file(Some(path));
                 }

@@ -80,7 +80,7 @@ impl PeerService {
         if !is_verified && !self.changes.config.allows_self_heal {
             let why = format!(
                 "member {:x} runs without --self-heal, and has verified no peer certificate; give all members that flag, or \
-                 see docs/recovery/replace-member.md",
+                 see docs/recovery/member-down.md#replace-the-member",
                 self.context.id
             );
             tracing::warn!(why, "refused to replace a member");
