@@ -83,8 +83,8 @@
 //!   calls that *hearing* them. The wait lets a member with outdated records learn that a quorum has
 //!   continued without it, before it can depose that quorum's leader.
 //!
-//! `restore.rs` covers the restore of all members from copies, and `docs/operations.md` lists the losses that
-//! no peer can detect.
+//! `restore.rs` covers the restore of all members from copies, and `docs/reference/guarantees.md` lists the
+//! losses that no peer can detect.
 
 mod check;
 mod evidence;
