@@ -50,6 +50,17 @@ pub fn command_in(program: &Path, directory: &Path) -> Command {
     command
 }
 
+/// Makes the kernel kill the process of `command` when the thread that starts it ends, so that it does not
+/// outlive a driver that is killed.
+#[cfg(target_os = "linux")]
+pub fn end_with_this_thread(command: &mut Command) {
+    use std::os::unix::process::CommandExt;
+
+    use rustix::process::{Signal, set_parent_process_death_signal};
+    // SAFETY: prctl is async-signal-safe.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+}
+
 /// Runs `command`. Returns its standard output if it succeeds, and otherwise its status and standard error.
 pub fn outcome(command: &mut Command) -> Result<String, String> {
     let output = command.output().expect("the program starts");

@@ -1,11 +1,10 @@
 //! [`Server`]: a member under test, started and killed; it ends with the test, however that ends.
 
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::bail;
-use kelson_launcher::Member;
+use kelson_launcher::{Member, end_with_this_thread};
 use kelson_proto::etcdserverpb::RangeRequest;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use tokio::time::Instant;
@@ -58,13 +57,7 @@ impl Server {
     pub(super) fn start(&mut self) {
         let mut command = self.member.command(&self.binary);
         command.env("ETCD_ENCRYPTION_KEY_COMMAND", key_command(self.starts));
-        // SAFETY: prctl is async-signal-safe and touches no memory of ours.
-        unsafe {
-            command.pre_exec(|| {
-                libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-                Ok(())
-            });
-        }
+        end_with_this_thread(&mut command);
         self.member.spawn(&mut command);
         self.starts += 1;
     }

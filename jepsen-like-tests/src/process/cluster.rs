@@ -5,13 +5,14 @@
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use kelson_launcher::{end_with_this_thread, member_flags};
 use kelson_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -235,19 +236,13 @@ impl Cluster {
         let binary = member.binary.as_ref().unwrap_or(&self.settings.binary);
         let mut command = match &self.network {
             Some(network) => network.of(index).command(binary),
-            None => Command::new(binary),
+            None => kelson_launcher::command(binary),
         };
         command
             .args(self.flags(index, member.joins.as_deref()))
             .args(&member.flags)
-            .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD_") {
-                command.env_remove(name);
-            }
-        }
         // Members with and without worker threads. etcd and release 0.1.0 would refuse the flag, but ignore
         // this.
         command.env("ETCD_WORKER_THREADS", ["4", "2", "0"][index % 3]);
@@ -258,14 +253,8 @@ impl Cluster {
                 .env("FAKETIME_NO_CACHE", "1")
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
-        // SAFETY: prctl is async-signal-safe. The signal comes when the thread that started the child ends:
-        // the driver's main thread, see `episode`.
-        unsafe {
-            command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
-            });
-        }
+        // This is the driver's main thread; see `episode`.
+        end_with_this_thread(&mut command);
         let child = command.spawn().with_context(|| format!("cannot start {}", binary.display()))?;
         member.child = Some(child);
         member.starts += 1;
@@ -279,16 +268,14 @@ impl Cluster {
             .map(|member| format!("m{member}=http://{}", self.places[member].peer))
             .collect();
         let Place { client, peer, .. } = self.places[index];
-        let mut flags = vec![
-            format!("--name=m{index}"),
-            format!("--data-dir={}", self.data(index).display()),
-            format!("--listen-client-urls=http://{client}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
-            format!("--initial-cluster={}", listed.join(",")),
-            "--initial-cluster-token=kelson-jepsen".to_owned(),
-        ];
+        let mut flags = member_flags(
+            &format!("m{index}"),
+            &self.data(index),
+            &format!("http://{client}"),
+            &format!("http://{peer}"),
+        );
+        flags.push(format!("--initial-cluster={}", listed.join(",")));
+        flags.push("--initial-cluster-token=kelson-jepsen".to_owned());
         flags.extend(joins.map(|_| "--initial-cluster-state=existing".to_owned()));
         flags.extend(self.settings.flags.iter().cloned());
         flags
