@@ -30,8 +30,8 @@ global:
     allowInsecureImages: true
 
 command: [kelson]
-# A pod with an empty volume replaces its former member, as it did with the start script. See "Self-healing" in
-# docs/by-hand.md#change-the-members for the risks. The second flag keeps a majority of such pods from bootstrapping an empty cluster while
+# A pod with an empty volume replaces its former member, as it did with the start script. See
+# docs/by-hand.md#self-healing for the risks. The second flag keeps a majority of such pods from bootstrapping an empty cluster while
 # the others are down. These are flags because a list of extraEnvVars here would replace yours.
 args: [--self-heal, --strict-bootstrap]
 

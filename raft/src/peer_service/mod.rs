@@ -145,7 +145,7 @@ impl PeerService {
         };
         // A peer that has guessed this address wrongly must leave no trace here. In particular, Bitnami's
         // start script would take the usual warning about the member ID to mean that this member was
-        // replaced.
+        // replaced. Only a TLS handshake in which the dialer rejects this member's certificate is logged.
         let is_wrong_guess =
             hello.is_guess && (hello.cluster_id, hello.to) != (self.context.cluster_id, self.context.id);
         let refusal = if is_wrong_guess {

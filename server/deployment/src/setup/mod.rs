@@ -2,7 +2,8 @@
 //! deployed.
 //!
 //! The directory is laid out as `docs/production.md` describes, and the commands learn the cluster from its
-//! certificates and its `kelson.env` files. They contact nothing.
+//! certificates and its `kelson.env` files. They contact nothing. `certs` also works on a directory that was
+//! made with OpenSSL, as the manual of 0.6.0 described.
 //!
 //! `names.rs` checks what the user types, `authority.rs` issues certificates, and `environment.rs` writes
 //! settings. `env_file.rs` reads and edits a `kelson.env`, and `cluster_env.rs` does so for `cluster.env`.

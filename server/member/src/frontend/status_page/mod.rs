@@ -1,4 +1,5 @@
-//! The status page: its files, its data as JSON, and its login. `docs/monitoring.md` describes them.
+//! The status page: its files, its data as JSON, and its login. `docs/monitoring.md` describes the page, and
+//! `kelson_shared::status::report` the JSON.
 //!
 //! | file | role |
 //! |---|---|

@@ -2,8 +2,8 @@
 //! allowed.
 //!
 //! A line is built from a fixed list of fields (`targets.rs`), so it never holds a value, a password or a
-//! token. Keys and names are escaped to printable ASCII before they are quoted. `docs/security.md` describes
-//! the format.
+//! token. Keys and names are escaped to printable ASCII before they are quoted. `docs/internals/formats.md`
+//! specifies the format.
 
 mod targets;
 
