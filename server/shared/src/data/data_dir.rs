@@ -483,7 +483,7 @@ fn check_whole(recorded: Option<Recorded>, member: &Path, wal: &Path) -> Result<
         )),
         None if has_log && !has_database && !wal.starts_with(member) => Err(format!(
             "--wal-dir {} has a write-ahead log, but {} has no data; check --data-dir and that its disk is mounted. If this member is \
-             being replaced, move the files of the old log out of --wal-dir too: see docs/recovery/member-down.md#replace-the-member",
+             being replaced, move the files of the old log out of --wal-dir too: see docs/by-hand.md#replace-a-member-by-hand",
             wal.display(),
             member.display()
         )),
