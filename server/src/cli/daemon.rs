@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use kelson_commands::common::command::Command;
 use kelson_commands::common::output::{print, say};
 use kelson_deployment::pod_launch::Launch;
 use kelson_member::logging::{self, FATAL};
@@ -17,8 +16,8 @@ use kelson_shared::data::owner::follow_member;
 
 use super::EXIT_SYNTAX;
 
-/// `program` has the commands that `--help` lists.
-pub(super) fn run(arguments: &[String], environment: &[(String, String)], program: &Command) -> ExitCode {
+/// `help` is what `--help` prints.
+pub(super) fn run(arguments: &[String], environment: &[(String, String)], help: fn() -> String) -> ExitCode {
     if arguments.first().is_some_and(|first| first == "-V") {
         return end(Ending::Version);
     }
@@ -34,7 +33,7 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)], progra
             launch.inspect(Launch::restart_if_requested);
             code
         }
-        Err(Ending::Help) => printed(&usage::with_commands(&program.list_of_commands())),
+        Err(Ending::Help) => printed(&help()),
         Err(Ending::Invalid(message)) => {
             log_to_stderr();
             inline_comments::warn(environment);

@@ -297,7 +297,7 @@ async fn a_directory_that_may_lack_acknowledged_writes_is_refused_unchanged() {
         ("other.db", "another history"),
         ("cut.db", "digest is missing"),
         ("empty.db", "not an etcd snapshot"),
-        ("old.db other.db", "at most one file"),
+        ("old.db other.db", "it takes only [FILE]"),
         ("old.db --undo", "takes no file"),
         ("--undo", "no adoption has kept"),
         ("--quota-backend-bytes 100000", "larger --quota-backend-bytes"),

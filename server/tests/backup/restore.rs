@@ -146,7 +146,7 @@ async fn bad_input_is_named_and_leaves_nothing_behind() {
         ("s.db --bump-revision 5", "must be given together"),
         ("s.db --mark-compacted --bump-revision 18446744073709551615", "cannot be raised"),
         ("s.db --name other --initial-cluster m=http://127.0.0.1:1", "couldn't find local name"),
-        ("s.db s.db", "exactly one file"),
+        ("s.db s.db", "it takes only FILE"),
     ] {
         let line = format!("snapshot restore --data-dir new/data --wal-dir new/wal {line}");
         let error = run(&kelson(), &directory, &line).unwrap_err();

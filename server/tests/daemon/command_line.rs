@@ -36,8 +36,10 @@ async fn the_version_has_etcds_four_lines_and_then_kelsons_own() {
 #[tokio::test]
 async fn help_describes_the_server_or_a_command() {
     for (arguments, words) in [
-        (&["--help"][..], "--initial-cluster-token"),
+        (&["etcd", "--help"][..], "--initial-cluster-token"),
         (&["--help"], "\n  doctor  "),
+        (&["-h"], "Save a backup"),
+        (&["--help"], "Before you migrate"),
         (&["--help"], "\n  dev  "),
         (&["help", "certs", "renew"], "Usage: kelson certs renew DIR"),
         (&["help", "flags"], "--initial-cluster-token"),
@@ -46,6 +48,8 @@ async fn help_describes_the_server_or_a_command() {
         (&["role", "list", "--help"], "List the roles."),
         (&["archive", "help"], "  put-back"),
         (&["doctor", "-h"], "ETCDCTL_DIAL_TIMEOUT"),
+        (&["get", "--limit=x", "-help"], "Usage: kelson get KEY [RANGE_END] [flags]"),
+        (&["check-adoption", "--name=a", "-h"], "Usage: kelson check-adoption"),
         (&["help", "dev"], "Usage: kelson dev"),
         (&["help", "wal-dump"], "Usage: kelson wal-dump"),
         (&["help", "snapshot", "restore"], "Usage: kelson snapshot restore"),
@@ -99,6 +103,49 @@ async fn help_describes_the_server_or_a_command() {
 }
 
 #[tokio::test]
+async fn a_members_flags_are_in_the_help_only_under_the_name_etcd() {
+    assert_eq!(run(&["--help"], &[]).await.stdout, run(&["help"], &[]).await.stdout);
+    let directory = tempfile::tempdir().unwrap();
+    let etcd = directory.path().join("etcd");
+    std::os::unix::fs::symlink(KELSON, &etcd).unwrap();
+    let help = kelson_launcher::outcome(kelson_launcher::command(&etcd).arg("--help")).unwrap();
+    assert!(help.contains("--unsafe-no-fsync"), "{help}");
+}
+
+#[tokio::test]
+async fn a_group_without_a_command_prints_its_help_and_fails() {
+    for group in ["cluster", "snapshot", "user"] {
+        let bare = run(&[group], &[]).await;
+        assert_eq!((bare.code, bare.stdout), (Some(2), run(&["help", group], &[]).await.stdout));
+    }
+}
+
+#[tokio::test]
+async fn neither_the_help_nor_a_mistake_shows_a_password() {
+    let variables = [
+        ("ETCDCTL_USER", "root:hunter2"),
+        ("ETCDCTL_PASSWORD", "hunter2"),
+        ("ETCDCTL_AUTH_JWT_TOKEN", "hunter2"),
+    ];
+    for (line, code) in [
+        ("get --help", 0),
+        ("cluster apply --help", 0),
+        ("get k -uroot:hunter2", 2),
+        ("get k --passwort=hunter2", 2),
+        ("get k --endpoints=ftp://root:hunter2@a:1", 2),
+        ("user add app hunter2", 2),
+        ("user add app --hunter2", 2),
+        ("user passwd app -- hunter2", 2),
+        ("archive list s3://id:hunter2@bucket", 2),
+        ("dev hunter2", 2),
+    ] {
+        let ended = run(&line.split(' ').collect::<Vec<_>>(), &variables).await;
+        let printed = ended.stdout + &ended.stderr;
+        assert!(ended.code == Some(code) && !printed.contains("hunter2"), "{line}: {printed}");
+    }
+}
+
+#[tokio::test]
 async fn a_mistake_gets_one_line_with_a_suggestion() {
     for (arguments, words) in [
         (&["--bogus"][..], "not defined: -bogus; see 'kelson help flags'"),
@@ -130,10 +177,18 @@ async fn a_mistake_gets_one_line_with_a_suggestion() {
         (&["get", "k", "--endpoints=,"], "names no endpoint"),
         (&["--quota-backend-bytes=8 gigs"], "expected a size such as 8GiB"),
         (&["--auto-backup-interval=1"], "expected a duration such as"),
-        (&["get"], "it requires a key"),
+        (&["get"], "it requires KEY [RANGE_END]"),
         (&["get", "a", "b", "--prefix"], "--prefix takes no RANGE_END"),
         (&["get", "a", "--limit=x"], "expected a whole number, such as 10"),
-        (&["del", "a", "b", "c"], "at most the end of a range"),
+        (&["del", "a", "b", "c"], "it takes only KEY [RANGE_END]"),
+        (&["get", "a", "--prefix=maybe"], "for --prefix: parse error; expected true or false"),
+        (&["get", "a", "--consistency=\x1b\n"], r#"invalid value "\u{1b}\n" for --consistency"#),
+        (&["user", "get", "a", "-w", "fields"], "needs --detail"),
+        (&["member", "add", "m4", "--peer-urls="], "--peer-urls is required"),
+        (
+            &["snapshot", "undo", "f", "--from-revision=2", "--to-revision="],
+            "invalid value \"\" for --to-revision",
+        ),
         (&["user", "add", "a", "--no-password", "--new-user-password=p"], "exclude each other"),
         (&["put", "a"], "standard input is empty"),
         (&["put", "a", "--user=root"], "both the value and the password"),

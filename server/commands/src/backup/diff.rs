@@ -5,12 +5,6 @@ use std::time::Duration;
 use kelson_shared::base::key_text::printable;
 use similar::{ChangeTag, TextDiff};
 
-use crate::common::flag::Flag;
-
-#[rustfmt::skip]
-pub(crate) const VALUES: Flag = Flag::switch("values", "false",
-    "Show the value below each change: text as text, and the size of any other value.");
-
 /// Most lines that are shown for one value.
 const LINES_MAX: usize = 40;
 

@@ -4,6 +4,7 @@ pub mod archive;
 mod authors;
 mod destination;
 mod diff;
+mod history_flags;
 pub mod kubernetes;
 mod put_back;
 pub mod snapshot;

@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Status};
 
-use crate::common::connection::{certificate_advice, is_refused, setup_mistake};
+use crate::common::connection::failure::{certificate_advice, is_refused, setup_mistake};
 use crate::common::rpc_status::{is_about_user, is_from_member, is_no_leader};
 
 /// How long the earlier endpoints of the list may still respond after a later one has proved suitable.

@@ -4,9 +4,8 @@
 //! `get`, `store` and `restore`, `undelete` and `delete`. So the words that users know from other stores are
 //! looked up by meaning first, and a misspelling must begin like the command that it suggests.
 
+use clap::Command;
 use kelson_shared::config::flags::suggest;
-
-use super::command::Command;
 
 /// Words from other programs, and the full name of the command that does their job.
 const SYNONYMS: &[(&[&str], &str)] = &[
@@ -26,27 +25,25 @@ const SYNONYMS: &[(&[&str], &str)] = &[
 ];
 
 /// Returns what to type instead of `word`, which is not a command of `group`. There can be several
-/// candidates.
-pub fn commands_for(group: &Command, word: &str) -> Vec<&'static str> {
+/// candidates. `path` has the words that name the group.
+pub fn commands_for(group: &Command, path: &[String], word: &str) -> Vec<String> {
     let word = word.to_ascii_lowercase();
-    let within_group = |name: &'static str| match group.name {
-        "" => Some(name),
-        group_name => name.strip_prefix(group_name)?.strip_prefix(' '),
-    };
+    let prefix: String = path.iter().map(|name| format!("{name} ")).collect();
     let mut synonyms = SYNONYMS.iter().filter(|(words, _)| words.contains(&word.as_str()));
-    if let Some(name) = synonyms.find_map(|(_, name)| within_group(name)) {
-        return vec![name];
+    if let Some(name) = synonyms.find_map(|(_, name)| name.strip_prefix(&prefix)) {
+        return vec![name.to_owned()];
     }
     // The user may have left out the group, as in `kelson save`.
-    let nested = group.subcommands().iter().flat_map(Command::subcommands);
-    let namesakes = nested.filter(|command| command.word() == word);
-    let namesakes: Vec<_> = namesakes.filter_map(|command| within_group(command.name)).collect();
+    let parents = group.get_subcommands().filter(|inner| inner.find_subcommand(&word).is_some());
+    let namesakes: Vec<_> = parents.map(|inner| format!("{} {word}", inner.get_name())).collect();
     if !namesakes.is_empty() {
         return namesakes;
     }
-    let names = group.subcommands().iter().map(Command::word);
+    let names = group
+        .get_subcommands()
+        .flat_map(|command| [command.get_name()].into_iter().chain(command.get_all_aliases()));
     let names: Vec<_> = names.filter(|name| begins_alike(&word, name)).collect();
-    suggest::closest(&word, &names).into_iter().collect()
+    suggest::closest(&word, &names).map(str::to_owned).into_iter().collect()
 }
 
 /// Whether both words have the same first letter, or the same first two letters in the opposite order.

@@ -1,16 +1,15 @@
-//! What all commands share: their declaration and arguments, their output, and the connection to a cluster.
+//! What all commands share: their command lines, their output, and the connection to a cluster.
 
-pub mod arguments;
 pub mod blocking;
 pub(super) mod choice;
-pub mod command;
-pub mod completion;
 pub mod connection;
-pub mod flag;
 pub mod hint;
 pub mod output;
 pub mod progress;
 pub(super) mod prompt;
 pub(super) mod render;
 pub mod rpc_status;
+pub mod secrets;
 pub(super) mod session;
+pub mod syntax;
+pub mod values;

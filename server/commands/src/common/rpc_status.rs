@@ -7,7 +7,7 @@ use std::error::Error;
 use kelson_shared::rpc::errors::ClientError;
 use tonic::{Code, Status};
 
-use crate::common::connection::is_refused;
+use crate::common::connection::failure::is_refused;
 
 /// Whether a call that has failed with `status` may succeed on another connection, or with a new token.
 pub(crate) fn is_transient(status: &Status) -> bool {

@@ -3,78 +3,76 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use kelson_migration::leave::{Leave, Left, Loss, Options, Outcome, QUOTA_BYTES_DEFAULT};
-use kelson_shared::base::encryption::KEY_FLAGS;
 use kelson_shared::base::escape::shell_word;
 use kelson_shared::config::flags::quantity;
 use kelson_shared::data::data_dir::Identity;
 use kelson_shared::data::owner::follow_member;
 use kelson_storage::etcd::Database;
 
-use crate::backup::snapshot::input::{self, Input};
-use crate::common::arguments::{Arguments, plain};
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, KEYS};
+use crate::backup::snapshot::input::{Input, InputFlags};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
+use crate::common::syntax::parse_args;
+use crate::common::values::{Sourced, WithSource};
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "leave",
-    synopsis: "[FILE] --data-dir D [flags]",
-    summary: "Convert a stopped member's directory back to etcd's format.",
-    about: "Turn the directory of a stopped member into one that etcd 3.4 to 3.7 starts on, with the current data. Stop all \
-            members, and run it on each. Kelson's files are kept, and the command is safe to repeat.\n\
-            It prints a cluster id that depends on the data. If the members print different ones, do not start etcd yet: \
-            run `kelson snapshot export` on the member with the highest term, and then the highest index, and give that \
-            FILE to this command on every member.",
-    takes: Takes::OptionalOperand("file"),
-    flags: &[&[
-        Flag::value("data-dir", "", "Data directory of the member."),
-        Flag::value("wal-dir", "", "WAL directory, if it is outside the data directory."),
-        Flag::switch("undo", "false", "Put back the files that the adoption has kept instead. This loses every later write."),
-    ], &Flag::with_variables("ETCD_", [
-        Flag::value("quota-backend-bytes", "0", "The quota that etcd will run with; 0: 2 GiB, negative: none."),
-    ]), input::FLAGS, KEYS],
-    run,
-};
-
-/// Checks that the command accepts `words`, and can load the keys that they or this process's variables name.
-pub fn check_arguments(words: &[String]) -> anyhow::Result<()> {
-    let check = || {
-        let arguments = COMMAND.parse(words, &crate::common::arguments::environment())?;
-        let arguments = arguments.ok_or_else(|| CommandError::syntax("it would only print its help"))?;
-        arguments.keys()?;
-        read_options(&arguments).map(drop)
-    };
-    check().map_err(|cause: CommandError| anyhow::anyhow!(cause.to_string()))
+/// Turn the directory of a stopped member into one that etcd 3.4 to 3.7 starts on, with the current data.
+///
+/// Stop all members, and run it on each. Kelson's files are kept, and the command is safe to repeat.
+///
+/// It prints a cluster id that depends on the data. If the members print different ones, do not start etcd
+/// yet: run `kelson snapshot export` on the member with the highest term, and then the highest index, and
+/// give that FILE to this command on every member.
+#[derive(Args)]
+pub struct LeaveFlags {
+    file: Option<PathBuf>,
+    /// Data directory of the member.
+    #[arg(long, value_name = "PATH")]
+    data_dir: PathBuf,
+    /// WAL directory, if it is outside the data directory.
+    #[arg(long, value_name = "PATH")]
+    wal_dir: Option<PathBuf>,
+    /// Put back the files that the adoption has kept instead. This loses every later write.
+    #[arg(long)]
+    undo: bool,
+    /// The quota that etcd will run with; 0: 2 GiB, negative: none.
+    #[arg(long, default_value = "0", env = "ETCD_QUOTA_BACKEND_BYTES", value_name = "SIZE")]
+    #[arg(value_parser = WithSource(quantity::signed_size))]
+    quota_backend_bytes: Sourced<i64>,
+    #[command(flatten)]
+    input: InputFlags,
 }
 
-fn read_options(arguments: &Arguments) -> Result<Options<'_>, CommandError> {
-    let is_undo = arguments.is_set("undo")?;
-    if is_undo && !arguments.operands.is_empty() {
+/// Checks that the command accepts `words` besides `--data-dir`, and can load the keys that they or this
+/// process's variables name.
+pub fn check_arguments(words: &[String]) -> Result<(), CommandError> {
+    let arguments: LeaveFlags = parse_args(&[&["--data-dir=.".to_owned()], words].concat())?;
+    arguments.input.keys.load()?;
+    read_options(&arguments).map(drop)
+}
+
+fn read_options(arguments: &LeaveFlags) -> Result<Options<'_>, CommandError> {
+    if arguments.undo && arguments.file.is_some() {
         return Err(CommandError::syntax("--undo takes no file"));
     }
     Ok(Options {
-        quota_bytes: match arguments.required("quota-backend-bytes", quantity::signed_size)? {
+        quota_bytes: match arguments.quota_backend_bytes.value {
             0 => Some(QUOTA_BYTES_DEFAULT),
             bytes => u64::try_from(bytes).ok(),
         },
-        keys: arguments.keys_for_reading()?,
-        command: command_line(arguments, is_undo),
+        keys: arguments.input.keys.load_for_reading()?,
+        command: command_line(arguments),
     })
 }
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let data_dir: PathBuf = arguments.required("data-dir", plain)?;
-    follow_member(&data_dir);
-    let is_undo = arguments.is_set("undo")?;
-    let has_file = !arguments.operands.is_empty();
+pub fn run(arguments: &LeaveFlags, output: &mut dyn Write) -> Result<(), CommandError> {
+    follow_member(&arguments.data_dir);
     let options = read_options(arguments)?;
-    let leave = Leave::claim(&data_dir, arguments.path("wal-dir").as_deref())?;
-    let file = has_file.then(|| open_file(arguments, &data_dir)).transpose()?;
+    let leave = Leave::claim(&arguments.data_dir, arguments.wal_dir.as_deref())?;
+    let file = arguments.file.as_deref().map(|path| open_file(path, arguments)).transpose()?;
     let spinner = progress::spinner("leaving");
-    let outcome = match is_undo {
+    let outcome = match arguments.undo {
         true => leave.undo(&options)?,
         false => leave.convert(file.as_ref(), &options)?,
     };
@@ -86,8 +84,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     Ok(())
 }
 
-fn open_file(arguments: &Arguments, scratch: &Path) -> Result<Database, CommandError> {
-    let Input { database, rescue_report, staleness, .. } = Input::open(arguments, scratch, false)?;
+fn open_file(path: &Path, arguments: &LeaveFlags) -> Result<Database, CommandError> {
+    let Input { database, rescue_report, staleness, .. } =
+        Input::open(path, &arguments.input, &arguments.data_dir, false)?;
     if let Some(refusal) = staleness {
         return Err(anyhow::anyhow!(
             "{refusal}. That flag belongs to 'kelson snapshot export', whose file this command accepts"
@@ -101,20 +100,26 @@ fn open_file(arguments: &Arguments, scratch: &Path) -> Result<Database, CommandE
 
 /// Returns the command as a shell reads it, in any working directory. It leaves out
 /// `--encryption-key-command`, whose value can hold a secret.
-fn command_line(arguments: &Arguments, is_undo: bool) -> String {
-    let absolute = |path: &str| match std::path::absolute(path) {
+fn command_line(arguments: &LeaveFlags) -> String {
+    let absolute = |path: &Path| match std::path::absolute(path) {
         Ok(absolute) if path != "-" => shell_word(&absolute.to_string_lossy()),
-        _ => shell_word(path),
+        _ => shell_word(&path.to_string_lossy()),
     };
+    let LeaveFlags { input, quota_backend_bytes: quota, .. } = arguments;
     let mut words = vec!["kelson leave".to_owned()];
-    words.extend(arguments.operands.iter().map(|file| absolute(file)));
-    words.extend(is_undo.then(|| "--undo".to_owned()));
-    for name in ["data-dir", "wal-dir", "from-wal-dir", "identity", KEY_FLAGS[0]] {
-        words.extend(arguments.supplied(name).map(|path| format!("--{name} {}", absolute(path))));
+    words.extend(arguments.file.as_deref().map(absolute));
+    words.extend(arguments.undo.then(|| "--undo".to_owned()));
+    for (flag, path) in [
+        ("--data-dir", Some(&arguments.data_dir)),
+        ("--wal-dir", arguments.wal_dir.as_ref()),
+        ("--from-wal-dir", input.from_wal_dir.as_ref()),
+        ("--identity", input.identity.identity.as_ref()),
+        ("--encryption-key-file", input.keys.file().as_ref()),
+    ] {
+        words.extend(path.map(|path| format!("{flag} {}", absolute(path))));
     }
-    for name in ["quota-backend-bytes", "max-unpacked-bytes"] {
-        words.extend(arguments.supplied(name).map(|bytes| format!("--{name}={}", shell_word(bytes))));
-    }
+    words.extend((!quota.is_default()).then(|| format!("--quota-backend-bytes={}", quota.value)));
+    words.extend(input.max_unpacked_bytes.map(|bytes| format!("--max-unpacked-bytes={bytes}")));
     words.join(" ")
 }
 

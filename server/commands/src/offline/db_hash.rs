@@ -2,38 +2,37 @@
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::ReadError;
 use serde_json::{Value, json};
 
-use super::{DIRECTORIES, Member};
-use crate::common::arguments::{Arguments, plain};
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, KEYS};
+use super::{Member, MemberFlags};
 use crate::common::output::CommandError;
+use crate::common::values::decimal;
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "db-hash",
-    synopsis: "--data-dir D [flags]",
-    summary: "Print the hashes of a stopped member's state.",
-    about: "Print the hashes of a stopped member's state as one line of JSON: its database after replaying the committed \
-            entries of its log.\n\
-         To compare members, give all of them the same --to-index.",
-    takes: Takes::Operands(&[]),
-    flags: &[DIRECTORIES, &[
-        Flag::value("to-index", "", "Last log index to apply."),
-        Flag::value("rev", "0", "Revision at which `hash` is computed, as in HashKV; 0: the newest."),
-    ], KEYS],
-    run,
-};
+/// Print the hashes of a stopped member's state as one line of JSON: its database after replaying the
+/// committed entries of its log.
+///
+/// To compare members, give all of them the same --to-index.
+#[derive(Args)]
+pub struct DbHash {
+    #[command(flatten)]
+    member: MemberFlags,
+    /// Last log index to apply.
+    #[arg(long, value_name = "N", value_parser = decimal::<u64>)]
+    to_index: Option<u64>,
+    /// Revision at which `hash` is computed, as in HashKV; 0: the newest.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = decimal::<i64>)]
+    rev: i64,
+}
 
 /// Prints the state at the newest committed entry, or at the one that the flags name, as one line of JSON.
 /// The tables are counted as a checkpoint at that entry leaves them, whatever had been written of it.
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let to = arguments.typed("to-index", plain::<u64>)?.map_or(u64::MAX, |index| index.saturating_add(1));
-    let revision = arguments.required("rev", plain::<i64>)?;
-    let member = Member::open(arguments)?;
+pub fn run(arguments: &DbHash, output: &mut dyn Write) -> Result<(), CommandError> {
+    let to = arguments.to_index.map_or(u64::MAX, |index| index.saturating_add(1));
+    let revision = arguments.rev;
+    let member = Member::open(&arguments.member)?;
     let (store, checkpoint) = member.log.replay(member.disk.clone(), &member.database, to)?;
     let reader = store.reader();
     let hash = reader.hash_kv(revision).map_err(|error| match error {

@@ -13,6 +13,7 @@ pub mod wal_dump;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use clap::Args;
 use kelson_raft::offline::Log;
 use kelson_shared::base::encryption;
 use kelson_shared::data::copies::MemberFiles;
@@ -21,15 +22,21 @@ use kelson_shared::data::data_dir::Identity;
 use kelson_storage::disk::Disk;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
 
-use crate::common::arguments::{Arguments, plain};
-use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
+use crate::common::secrets::Keys;
 
-/// The flags that name the member.
-const DIRECTORIES: &[Flag] = &[
-    Flag::value("data-dir", "", "Data directory of the member."),
-    Flag::value("wal-dir", "", "WAL directory, if it is outside the data directory."),
-];
+/// The flags that name a stopped member.
+#[derive(Args)]
+struct MemberFlags {
+    /// Data directory of the member.
+    #[arg(long, value_name = "PATH")]
+    data_dir: PathBuf,
+    /// WAL directory, if it is outside the data directory.
+    #[arg(long, value_name = "PATH")]
+    wal_dir: Option<PathBuf>,
+    #[command(flatten)]
+    keys: Keys,
+}
 
 /// The data of one member, opened for reading.
 struct Member {
@@ -41,13 +48,13 @@ struct Member {
 }
 
 impl Member {
-    fn open(arguments: &Arguments) -> Result<Self, CommandError> {
-        let data_dir: PathBuf = arguments.required("data-dir", plain)?;
-        let MemberFiles { member, wal } = MemberFiles::find(&data_dir, arguments.path("wal-dir").as_deref());
+    fn open(flags: &MemberFlags) -> Result<Self, CommandError> {
+        let data_dir = flags.data_dir.clone();
+        let MemberFiles { member, wal } = MemberFiles::find(&data_dir, flags.wal_dir.as_deref());
         let identity = data_dir::identity_of(&member)?;
         let identity =
             identity.ok_or_else(|| format!("{} is not a member's data directory", data_dir.display()))?;
-        let disk = encryption::read_only(ReadOnlyDisk::new(), arguments.keys_for_reading()?);
+        let disk = encryption::read_only(ReadOnlyDisk::new(), flags.keys.load_for_reading()?);
         data_dir::check_wal_id(&member, &wal)?;
         let database = member.join("snap").join("db");
         let owner = (identity.cluster_id, identity.member_id);

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::bail;
+use clap::Args;
 use kelson_shared::base::secret;
 use kelson_shared::data::owner::follow_member;
 use kelson_shared::data::root_reset::{RootReset, give_to_member};
@@ -15,35 +16,28 @@ use kelson_storage::auth::ROOT;
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::disk::{Disk, DiskFile};
 
-use super::{DIRECTORIES, Member};
-use crate::common::arguments::{Arguments, plain};
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, KEYS};
+use super::{Member, MemberFlags};
 use crate::common::output::CommandError;
 use crate::common::prompt::read_password;
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "reset-root-password",
-    synopsis: "--data-dir D [flags]",
-    summary: "Set a new password for root through a stopped member.",
-    about: "Set a new password for the user root through one stopped member. The password is read from standard input. It \
-            takes effect in the whole cluster when that member is started again.\n\
-         To withdraw the request before that start, delete the file member/root-reset.",
-    takes: Takes::Operands(&[]),
-    flags: &[DIRECTORIES, &[
-        Flag::value("bcrypt-cost", "10", "Cost of the password hash, from 4 to 31."),
-    ], KEYS],
-    run,
-};
+/// Set a new password for the user root through one stopped member.
+///
+/// The password is read from standard input. It takes effect in the whole cluster when that member is started
+/// again.
+///
+/// To withdraw the request before that start, delete the file member/root-reset.
+#[derive(Args)]
+pub struct ResetRoot {
+    #[command(flatten)]
+    member: MemberFlags,
+    /// Cost of the password hash, from 4 to 31.
+    #[arg(long, value_name = "N", default_value = "10", value_parser = bcrypt_cost)]
+    bcrypt_cost: u32,
+}
 
 /// Reads the new password and writes the request.
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let cost = arguments.required("bcrypt-cost", |text| match plain(text) {
-        Ok(cost @ 4..=31) => Ok(cost),
-        _ => Err("not a number from 4 to 31".to_owned()),
-    })?;
-    let member = Member::open(arguments)?;
+pub fn run(arguments: &ResetRoot, output: &mut dyn Write) -> Result<(), CommandError> {
+    let member = Member::open(&arguments.member)?;
     follow_member(&member.data_dir);
     let _lock = lock(&member.data_dir)?;
     let store = member.log.replay_all(member.disk.clone(), &member.database)?;
@@ -54,8 +48,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             "auth is not enabled in this member's data; start it and use `kelson user passwd root`",
         );
     };
-    let hash =
-        hash_password(&new_password()?, cost).map_err(|error| CommandError::Failed(error.to_string()))?;
+    let hash = hash_password(&new_password()?, arguments.bcrypt_cost)
+        .map_err(|error| CommandError::Failed(error.to_string()))?;
     let ids = member.identity;
     let request = RootReset::new(ids.cluster_id, ids.member_id, root.valid_from, &hash);
     request.write(&member.data_dir).map_err(|error| {
@@ -68,6 +62,10 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         ids.member_id
     )?;
     Ok(())
+}
+
+fn bcrypt_cost(text: &str) -> Result<u32, &'static str> {
+    text.parse().ok().filter(|cost| (4..=31).contains(cost)).ok_or("not a number from 4 to 31")
 }
 
 /// Takes the lock that a running member holds. The lock of its WAL is not enough, because a member opens that

@@ -5,6 +5,7 @@ use std::io::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use clap::Args;
 use kelson_raft::offline::{Content, Entry};
 use kelson_shared::base::escape::json_for_terminal;
 use kelson_storage::command::{self, Proposal};
@@ -12,35 +13,32 @@ use prost::Message;
 use serde_json::{Value, json};
 
 use super::raft_request::{kind, raft_request};
-use super::{DIRECTORIES, Member};
-use crate::common::arguments::{Arguments, plain};
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, KEYS};
+use super::{Member, MemberFlags};
 use crate::common::output::{CommandError, say};
+use crate::common::values::decimal;
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "wal-dump",
-    synopsis: "--data-dir D [flags]",
-    summary: "Print a stopped member's log.",
-    about: "Print the committed entries of a stopped member's log as JSON lines, oldest first.\n\
-         After a power failure, add --all, because the member may not have saved how many entries were \
-         committed.",
-    takes: Takes::Operands(&[]),
-    flags: &[DIRECTORIES, &[
-        Flag::value("from-index", "0", "First index to print."),
-        Flag::value("to-index", "", "Last index to print."),
-        Flag::switch("all", "false", "Also print entries after the last one that the member knew to be committed."),
-    ], KEYS],
-    run,
-};
+/// Print the committed entries of a stopped member's log as JSON lines, oldest first.
+///
+/// After a power failure, add --all, because the member may not have saved how many entries were committed.
+#[derive(Args)]
+pub struct WalDump {
+    #[command(flatten)]
+    member: MemberFlags,
+    /// First index to print.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = decimal::<u64>)]
+    from_index: u64,
+    /// Last index to print.
+    #[arg(long, value_name = "N", value_parser = decimal::<u64>)]
+    to_index: Option<u64>,
+    /// Also print entries after the last one that the member knew to be committed.
+    #[arg(long)]
+    all: bool,
+}
 
 /// Prints the entries that the flags ask for, and on the side which ones there are.
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let from = arguments.required("from-index", plain::<u64>)?;
-    let to = arguments.typed("to-index", plain::<u64>)?.map_or(u64::MAX, |index| index.saturating_add(1));
-    let includes_uncommitted = arguments.is_set("all")?;
-    let member = Member::open(arguments)?;
+pub fn run(arguments: &WalDump, output: &mut dyn Write) -> Result<(), CommandError> {
+    let to = arguments.to_index.map_or(u64::MAX, |index| index.saturating_add(1));
+    let member = Member::open(&arguments.member)?;
     let log = &member.log;
     say(&format!(
         "member {:x} of cluster {:x}: entries from {}, last {}, committed {}, vote {}\n",
@@ -51,10 +49,10 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         text(log.committed()),
         text(log.vote()?.map(|(term, candidate)| format!("{term} for {candidate:x}"))),
     ));
-    let end = if includes_uncommitted { log.last() } else { log.committed() };
+    let end = if arguments.all { log.last() } else { log.committed() };
     let end = end.map_or(0, |at| at.index + 1);
     let mut written = Ok(());
-    log.for_each(from.max(log.first()), end.min(to), |entry| {
+    log.for_each(arguments.from_index.max(log.first()), end.min(to), |entry| {
         written = writeln!(output, "{}", json_for_terminal(&line(&entry).to_string()));
         Ok(written.is_ok())
     })?;

@@ -10,6 +10,8 @@ use kelson_commands::common::output::CommandError;
 use kelson_commands::diagnosis::doctor;
 use kelson_shared::base::pem;
 use kelson_shared::base::pem::Kind;
+use kelson_shared::config::tls::TlsSettings;
+use kelson_shared::rpc::client::Access;
 use kelson_shared::status::problem;
 use kelson_shared::status::report::Report;
 use kelson_shared::tls::certificate::fingerprint;
@@ -23,6 +25,9 @@ use super::world::{HostState, Intent, RunState, World};
 use crate::setup::directory::Directory;
 use crate::setup::environment;
 use crate::setup::trust_log::{Change, Log};
+
+/// Time limit of each of the doctor's requests.
+const DOCTOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the doctor waits for the members to report new certificates. A member polls its files every 5 s,
 /// and its peers learn of them from its next health report.
@@ -136,22 +141,20 @@ fn has_expiring_client(report: &Report) -> bool {
 pub(super) fn call_doctor(cluster: &Cluster, world: &World) -> Result<(), CommandError> {
     let sites = cluster.sites.iter().zip(&world.machines);
     let running_sites = sites.filter(|(_, machine)| machine.host().is_some_and(HostState::is_running));
-    let mut words: Vec<_> =
-        running_sites.map(|(site, _)| format!("--endpoints={}", site.urls().http)).collect();
-    let access = &cluster.credentials.access;
-    words.extend(access.tls.trusted_ca_file.iter().map(|path| format!("--cacert={}", path.display())));
-    if let Some(pair) = &access.tls.key_pair {
-        words.extend([
-            format!("--cert={}", pair.certificate.display()),
-            format!("--key={}", pair.key.display()),
-        ]);
+    let mut endpoints: Vec<_> = running_sites.map(|(site, _)| site.urls().http.clone()).collect();
+    if endpoints.is_empty() {
+        return Ok(());
     }
-    // The doctor runs in this process, so no process list shows these words.
-    if let Some((user, password)) = &access.credentials {
-        words.extend([format!("--user={user}"), format!("--password={password}")]);
-    }
-    let arguments = doctor::COMMAND.parse(&words, &[])?.expect("no word asks for help");
-    match doctor::examine(&arguments, cluster.server_hosts()) {
+    endpoints.reverse();
+    let Access { tls, credentials, .. } = cluster.credentials.access.clone();
+    let tls = TlsSettings {
+        trusted_ca_file: tls.trusted_ca_file,
+        key_pair: tls.key_pair,
+        ..TlsSettings::default()
+    };
+    let access = Access { endpoints, tls, credentials, timeout: DOCTOR_TIMEOUT, ..Access::default() };
+    let is_json = false;
+    match doctor::examine(&access, cluster.server_hosts(), is_json) {
         Err(CommandError::Reported) => Ok(()),
         result => result,
     }

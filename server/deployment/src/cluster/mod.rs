@@ -95,4 +95,4 @@ mod remote;
 mod run;
 mod world;
 
-pub use self::commands::GROUP;
+pub use self::commands::{Command, run};

@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, anyhow, bail};
+use clap::Args;
 use kelson_archive::azure::check_sas_token;
 use kelson_archive::google::credential_file::{CredentialFile, Kind, PATH_VARIABLE};
 use kelson_archive::variables::Role;
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::flag::Flag;
+use kelson_commands::common::values::environment;
 use kelson_shared::config::archive::{Location, Provider};
 
 use super::backup_key::{self, RECIPIENT};
@@ -21,10 +21,15 @@ use super::env_file::{self, Variables, quoted};
 use super::settings::{CONFIG_DIRECTORY, Files};
 use super::trust_log::{self, Change};
 
-#[rustfmt::skip]
-pub(crate) const FLAG: Flag = Flag::value("archive-url", "", "Continuous backup to s3://BUCKET/PATH, az://CONTAINER/PATH, \
-     gs://BUCKET/PATH or file:///PATH. A bucket's address and persistent credentials are copied from the AWS_*, AZURE_* \
-     or GOOGLE_* variables of the environment.");
+/// The flag that [`Archive`] reads.
+#[derive(Args)]
+pub(crate) struct ArchiveFlag {
+    /// Continuous backup to s3://BUCKET/PATH, az://CONTAINER/PATH, gs://BUCKET/PATH or file:///PATH. A
+    /// bucket's address and persistent credentials are copied from the AWS_*, AZURE_* or GOOGLE_* variables
+    /// of the environment.
+    #[arg(long, value_name = "URL")]
+    pub archive_url: Option<String>,
+}
 
 /// The copy of the key of a Google service account, both in the cluster's directory and in each member's.
 const GOOGLE_KEY: &str = "google.json";
@@ -80,18 +85,20 @@ pub(crate) struct Archive {
 
 impl Archive {
     /// Reads `--archive-url` and the environment. Returns `None` if the flag is not given.
-    pub(crate) fn of(arguments: &Arguments) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn of(flag: &ArchiveFlag) -> anyhow::Result<Option<Self>> {
         // An empty value is an error, because it comes from a variable that is not set.
-        let Some(url) = arguments.given("archive-url") else {
+        let Some(url) = &flag.archive_url else {
             return Ok(None);
         };
         let location = Location::parse(url).map_err(|cause| anyhow!("invalid --archive-url: {cause}"))?;
         let provider = location.provider();
-        if provider == Some(Provider::Azure) && arguments.variable("AZURE_STORAGE_ACCOUNT_NAME").is_none() {
+        let environment: Variables =
+            environment().into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        let value_of = |name: &str| environment.get(name).map(String::as_str);
+        if provider == Some(Provider::Azure) && value_of("AZURE_STORAGE_ACCOUNT_NAME").is_none() {
             bail!("an archive on Azure needs AZURE_STORAGE_ACCOUNT_NAME in the environment");
         }
-        let environment = || arguments.environment.iter().map(|(name, value)| (name, value));
-        let variables = provider.map(|provider| copied(provider, environment()));
+        let variables = provider.map(|provider| copied(provider, environment.iter()));
         let variables = variables.transpose()?.unwrap_or_default();
         // cluster.env exports the former credential, which would take precedence over its successor or stay
         // beside it.
@@ -103,12 +110,10 @@ impl Archive {
             bail!("the environment has both {one} and {other}; unset the one that the members must not use");
         }
         if let Some((name, _)) = variables.iter().find(|(name, _)| name == "AZURE_STORAGE_SAS_TOKEN") {
-            check_sas_token(arguments.variable(name).unwrap_or_default()).map_err(anyhow::Error::msg)?;
+            check_sas_token(value_of(name).unwrap_or_default()).map_err(anyhow::Error::msg)?;
         }
         let file = match provider {
-            Some(Provider::Google) => {
-                CredentialFile::named_by(|name| arguments.variable(name)).map_err(anyhow::Error::msg)?
-            }
+            Some(Provider::Google) => CredentialFile::named_by(value_of).map_err(anyhow::Error::msg)?,
             _ => None,
         };
         let key = file.filter(|file| matches!(file.kind, Kind::ServiceAccount));
@@ -118,7 +123,7 @@ impl Archive {
             contents: file.text,
         }));
         if let Some(variable) = provider.map(ca_variable)
-            && let Some(path) = arguments.variable(&variable)
+            && let Some(path) = value_of(&variable)
         {
             let contents = std::fs::read_to_string(path)
                 .with_context(|| format!("cannot read the file in {variable}"))?;

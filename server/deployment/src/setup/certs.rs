@@ -2,11 +2,10 @@
 //! further client or member.
 
 use std::io::Write;
+use std::path::Path;
 
 use anyhow::anyhow;
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
+use clap::Subcommand;
 use kelson_commands::common::output::{CommandError, say};
 use kelson_shared::base::escape::shell_word;
 use kelson_shared::base::key_text::printable;
@@ -19,77 +18,74 @@ use super::directory::{Directory, TOP_LEVEL};
 use super::names::{MemberAddress, check_client};
 use super::revocation::{self, Revoked};
 use super::rotation::Rotation;
-use super::server_names::{self, ServerNames};
+use super::server_names::{ServerNames, TlsSan};
 use super::trust_log::Log;
-use super::{contradictions, directory_operand, members, renewal, scripts, syntax_error};
+use super::{contradictions, members, renewal, scripts, syntax_error};
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "certs",
-    synopsis: "COMMAND DIR",
-    summary: "List, renew, issue or revoke the certificates of a cluster.",
-    about: "DIR is the cluster directory, which `kelson init` writes. These commands do not contact any \
-         host, and never delete a key. `kelson cluster rotate-ca` replaces the CAs.",
-    takes: Takes::Subcommand(&[
-        Command {
-            name: "certs list",
-            synopsis: "DIR",
-            summary: "Show each certificate with its names and expiry.",
-            about: "Show each certificate in DIR with its names and its expiry in UTC.",
-            takes: Takes::Operands(&["directory"]),
-            flags: &[],
-            run: list,
-        },
-        Command {
-            name: "certs renew",
-            synopsis: "DIR [flags]",
-            summary: "Renew the certificates of the members and the clients.",
-            about: "Renew the certificates of all members and clients in DIR for a year, with the same keys and CAs. \
-                    After `kelson cluster apply`, the members load them without a restart.\n\
-                 A new certificate is valid from one day before this machine's clock. `apply` refuses it \
-                 if a host's clock is even further behind.",
-            takes: Takes::Operands(&["directory"]),
-            flags: &[&[server_names::FLAG]],
-            run: renew,
-        },
-        Command {
-            name: "certs client",
-            synopsis: "DIR NAME [flags]",
-            summary: "Issue a certificate for an application.",
-            about: "Write NAME.crt and NAME.key into DIR. With auth enabled, their holder is the user NAME.",
-            takes: Takes::Operands(&["directory", "name"]),
-            flags: &[&[Flag::switch("new-key", "false", "Give an existing client a second key. Its former files move to DIR/.rekeyed, and stay \
-                    valid until `kelson certs revoke --older`.")]],
-            run: client,
-        },
-        Command {
-            name: "certs revoke",
-            synopsis: "DIR NAME [flags]",
-            summary: "Revoke all certificates of a client.",
-            about: "Put every certificate of the client NAME on the revocation list, and move its files to DIR/.revoked. \
-                    `kelson cluster apply` then deploys that list, and the members close the client's connections. \
-                    The client that DIR/cluster.env names gets a new key at once.",
-            takes: Takes::Operands(&["directory", "name"]),
-            flags: &[&[Flag::switch("older", "false", "Revoke only the keys that the client had before the one in NAME.key.")]],
-            run: revoke,
-        },
-        Command {
-            name: "certs member",
-            synopsis: "DIR NAME=ADDRESS",
-            summary: "Prepare an additional member.",
-            about: "Write the files of an additional member with the settings of the first member, list it \
-                 in the other files, and print how to add it to the running cluster.",
-            takes: Takes::Operands(&["directory", "NAME=ADDRESS"]),
-            flags: &[],
-            run: member,
-        },
-    ]),
-    ..Command::GROUP
-};
+/// List, renew, issue or revoke the certificates of a cluster.
+///
+/// DIR is the cluster directory, which `kelson init` writes. These commands do not contact any host, and
+/// never delete a key. `kelson cluster rotate-ca` replaces the CAs.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Show each certificate in DIR with its names and its expiry in UTC.
+    List { dir: String },
+    /// Renew the certificates of all members and clients in DIR for a year, with the same keys and CAs.
+    ///
+    /// After `kelson cluster apply`, the members load them without a restart.
+    ///
+    /// A new certificate is valid from one day before this machine's clock. `apply` refuses it if a host's
+    /// clock is even further behind.
+    Renew {
+        dir: String,
+        #[command(flatten)]
+        server_names: TlsSan,
+    },
+    /// Issue a certificate for an application.
+    ///
+    /// Write NAME.crt and NAME.key into DIR. With auth enabled, their holder is the user NAME.
+    Client {
+        dir: String,
+        name: String,
+        /// Give an existing client a second key. Its former files move to DIR/.rekeyed, and stay valid until
+        /// `kelson certs revoke --older`.
+        #[arg(long)]
+        new_key: bool,
+    },
+    /// Revoke all certificates of a client.
+    ///
+    /// Put every certificate of the client NAME on the revocation list, and move its files to DIR/.revoked.
+    /// `kelson cluster apply` then deploys that list, and the members close the client's connections. The
+    /// client that DIR/cluster.env names gets a new key at once.
+    Revoke {
+        dir: String,
+        name: String,
+        /// Revoke only the keys that the client had before the one in NAME.key.
+        #[arg(long)]
+        older: bool,
+    },
+    /// Write the files of an additional member with the settings of the first member, list it in the other
+    /// files, and print how to add it to the running cluster.
+    Member {
+        dir: String,
+        #[arg(value_name = "NAME=ADDRESS")]
+        member: String,
+    },
+}
+
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::List { dir } => list(dir, output),
+        Command::Renew { dir, server_names } => renew(dir, server_names, output),
+        Command::Client { dir, name, new_key } => client(dir, name, *new_key, output),
+        Command::Revoke { dir, name, older } => revoke(dir, name, *older, output),
+        Command::Member { dir, member } => add_member(dir, member, output),
+    }
+}
 
 /// Opens the directory, unless its CAs are being replaced. A new certificate could then come from the old CA.
-fn open_for_change(arguments: &Arguments) -> anyhow::Result<Directory> {
-    let directory = Directory::open(directory_operand(arguments))?;
+fn open_for_change(root: &str) -> anyhow::Result<Directory> {
+    let directory = Directory::open(Path::new(root))?;
     Rotation::check_none(&directory)?;
     Ok(directory)
 }
@@ -106,8 +102,8 @@ fn certificate_paths(directory: &Directory) -> anyhow::Result<Vec<String>> {
     Ok(paths)
 }
 
-fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let directory = Directory::open(directory_operand(arguments))?;
+fn list(root: &str, output: &mut dyn Write) -> Result<(), CommandError> {
+    let directory = Directory::open(Path::new(root))?;
     let mut rows = vec![["FILE", "EXPIRES", "NAMES"].map(str::to_owned)];
     let mut errors = Vec::new();
     let revocation_list =
@@ -157,11 +153,11 @@ fn expiry(time: OffsetDateTime) -> String {
     }
 }
 
-fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut directory = open_for_change(arguments)?;
+fn renew(root: &str, tls_san: &TlsSan, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut directory = open_for_change(root)?;
     let authorities =
         [Authority::for_issuing(&directory, PEER_CA)?, Authority::for_issuing(&directory, CLIENT_CA)?];
-    let server_names = ServerNames::of(arguments, &directory.members()?)?;
+    let server_names = ServerNames::of(tls_san, &directory.members()?)?;
     let [_, client_ca] = &authorities;
     let issuance_record = Issued::read(&directory, client_ca)?;
     let mut report = String::new();
@@ -200,16 +196,15 @@ fn renew(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
     Ok(writeln!(
         output,
         "{report}\nNext, run 'kelson cluster apply {}'; the members need no restart. Give each application its new .crt file.",
-        printable(&shell_word(&arguments.operands[0]))
+        printable(&shell_word(root))
     )?)
 }
 
-fn client(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let name = &arguments.operands[1];
+fn client(root: &str, name: &str, needs_new_key: bool, output: &mut dyn Write) -> Result<(), CommandError> {
     check_client(name).map_err(syntax_error)?;
-    let mut directory = open_for_change(arguments)?;
-    if arguments.is_set("new-key")? {
-        return rekey(directory, name, &arguments.operands[0], output);
+    let mut directory = open_for_change(root)?;
+    if needs_new_key {
+        return rekey(directory, name, root, output);
     }
     let files = ["crt", "key"].map(|end| format!("{name}.{end}"));
     if let Some(file) = files.iter().find(|file| directory.has(file)) {
@@ -261,18 +256,21 @@ fn rekey(
     )?)
 }
 
-fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let name = &arguments.operands[1];
+fn revoke(
+    root: &str,
+    name: &str,
+    keeps_present_key: bool,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
     check_client(name).map_err(syntax_error)?;
-    let mut directory = open_for_change(arguments)?;
-    let keeps_present_key = arguments.is_set("older")?;
+    let mut directory = open_for_change(root)?;
     let revocation = match keeps_present_key {
         true => revocation::revoke_older(&mut directory, name)?,
         false => revocation::revoke(&mut directory, name)?,
     };
     scripts::warn_of_unchecked(&directory);
     directory.commit()?;
-    let quoted_path = printable(&shell_word(&arguments.operands[0]));
+    let quoted_path = printable(&shell_word(root));
     if let Some(until) = revocation.incomplete_until {
         say(&format!(
             "warning: the cluster directory has no record of the certificates that an older release or \
@@ -300,10 +298,10 @@ fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     )?)
 }
 
-fn member(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let member = MemberAddress::parse(&arguments.operands[1]).map_err(syntax_error)?;
+fn add_member(root: &str, operand: &str, output: &mut dyn Write) -> Result<(), CommandError> {
+    let member = MemberAddress::parse(operand).map_err(syntax_error)?;
     let name = &member.name;
-    let mut directory = open_for_change(arguments)?;
+    let mut directory = open_for_change(root)?;
     if directory.has(name) {
         return Err(anyhow!("{} exists; choose another name", directory.show(name)).into());
     }
@@ -315,6 +313,6 @@ fn member(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
         "Prepared {name} with the settings of {model}.\n\nNext, add it to the running cluster:\n\n  \
          kelson cluster add {quoted_path} {name}\n",
         model = printable(&model),
-        quoted_path = printable(&shell_word(&arguments.operands[0])),
+        quoted_path = printable(&shell_word(root)),
     )?)
 }

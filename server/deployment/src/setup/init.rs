@@ -2,77 +2,83 @@
 //! those of an existing one.
 
 use std::io::Write;
+use std::path::Path;
 
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
+use clap::Args;
 use kelson_commands::common::output::CommandError;
 use kelson_shared::base::escape::shell_word;
 use kelson_shared::base::key_text::printable;
 
-use super::archive::{self, Archive};
+use super::archive::{Archive, ArchiveFlag};
 use super::authority::{Authority, CLIENT_CA, PEER_CA};
 use super::backup_key::{self, ARCHIVE_KEY};
 use super::clients::Issued;
 use super::directory::{Directory, MEMBER_SETTINGS};
-use super::names::{MemberAddress, check_login};
+use super::names::{MemberAddress, parse_login};
 use super::revocation::{self, Revoked};
-use super::server_names::{self, ServerNames};
-use super::{
-    cluster_env, directory_operand, env_file, environment, gitignore, peer_list, scripts, secrets,
-    syntax_error,
-};
+use super::server_names::{ServerNames, TlsSan};
+use super::{cluster_env, env_file, environment, gitignore, peer_list, scripts, secrets, syntax_error};
 
 /// Tells the user about the retention that a new cluster's settings have, because etcd by default keeps all
 /// history. A test compares this text with those settings.
 const HISTORY_NOTE: &str = "The cluster will keep one hour of key history, and compact older revisions. To keep more, \
                             add a setting\nsuch as --set ETCD_AUTO_COMPACTION_RETENTION=24h to the next command.";
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "init",
-    synopsis: "DIR NAME=ADDRESS... [flags]",
-    summary: "Write the keys, certificates and settings of a secured cluster.",
-    about: "Create the cluster directory DIR, with everything that a cluster with mutual TLS and encryption at rest needs, and \
-            print the next steps. This command does not contact the hosts. An ADDRESS is an IP address or a host name. For example:\n\
-            kelson init my-cluster m1=10.0.0.1 m2=10.0.0.2 m3=db3.example.com\n\
-            The cluster keeps one hour of key history, because its settings have ETCD_AUTO_COMPACTION_RETENTION=1h.\n\
-            With --archive-url and no members, add the archive to the cluster in DIR, or correct its URL and variables.\n\
-         DIR/push copies the files to the hosts without asking or restarting; it takes --restart and the \
-         names of members. DIR/start runs `apply` without asking, and restarts no running member. A Google \
-         key and a bucket's CAs are copied to google.json and bucket-ca.crt. DIR/.gitignore keeps \
-         unencrypted snapshots out of git, such as the unfinished.db of an interrupted recovery.",
-    takes: Takes::Between(1, usize::MAX, "a directory, and NAME=ADDRESS for each member"),
-    flags: &[&[
-        archive::FLAG,
-        Flag::value("ssh-user", "", "The user that `kelson cluster` uses to log in to the hosts; by default root. Any other user \
-                                     must be able to run sudo without a password."),
-        server_names::FLAG,
-    ]],
-    run,
-};
+/// Create the cluster directory DIR, with everything that a cluster with mutual TLS and encryption at rest
+/// needs, and print the next steps.
+///
+/// This command does not contact the hosts. An ADDRESS is an IP address or a host name. For example:
+///
+/// `kelson init my-cluster m1=10.0.0.1 m2=10.0.0.2 m3=db3.example.com`
+///
+/// The cluster keeps one hour of key history, because its settings have ETCD_AUTO_COMPACTION_RETENTION=1h.
+///
+/// With --archive-url and no members, add the archive to the cluster in DIR, or correct its URL and
+/// variables.
+///
+/// DIR/push copies the files to the hosts without asking or restarting; it takes --restart and the names of
+/// members. DIR/start runs `apply` without asking, and restarts no running member. A Google key and a
+/// bucket's CAs are copied to google.json and bucket-ca.crt. DIR/.gitignore keeps unencrypted snapshots out
+/// of git, such as the unfinished.db of an interrupted recovery.
+#[derive(Args)]
+#[command(override_usage = "kelson init DIR NAME=ADDRESS... [flags]")]
+pub struct Init {
+    dir: String,
+    #[arg(value_name = "NAME=ADDRESS")]
+    members: Vec<String>,
+    #[command(flatten)]
+    archive: ArchiveFlag,
+    /// The user that `kelson cluster` uses to log in to the hosts; by default root. Any other user must be
+    /// able to run sudo without a password.
+    #[arg(long, value_name = "USER", value_parser = parse_login)]
+    ssh_user: Option<String>,
+    #[command(flatten)]
+    server_names: TlsSan,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let name = &arguments.operands[0];
-    let root = directory_operand(arguments);
+pub fn run(arguments: &Init, output: &mut dyn Write) -> Result<(), CommandError> {
+    let name = &arguments.dir;
+    let root = Path::new(name);
     let is_member_operand = MemberAddress::parse(name).is_ok() && !root.exists();
     if name.is_empty() || is_member_operand {
         return Err(CommandError::syntax(
             "the directory comes first, as in: kelson init my-cluster m1=10.0.0.1",
         ));
     }
-    let members = parse_members(&arguments.operands[1..]).map_err(syntax_error)?;
-    let archive = Archive::of(arguments).map_err(syntax_error)?;
+    let members = parse_members(&arguments.members).map_err(syntax_error)?;
+    let archive = Archive::of(&arguments.archive).map_err(syntax_error)?;
     let names: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
-    let ssh_user = arguments.typed("ssh-user", |user| check_login(user).map(|()| user.to_owned()))?;
+    let ssh_user = arguments.ssh_user.as_deref();
     let display_path = printable(name);
     let quoted_path = printable(&shell_word(name));
     let notes = archive.as_ref().map(Archive::note).unwrap_or_default();
     match (&members[..], archive) {
-        ([], _) if ssh_user.is_some() || arguments.is_given("tls-san") => Err(CommandError::syntax(
-            "--ssh-user and --tls-san are for a new cluster; later, set SSH_USER in cluster.env, or pass --tls-san to \
+        ([], _) if ssh_user.is_some() || !arguments.server_names.tls_san.is_empty() => {
+            Err(CommandError::syntax(
+                "--ssh-user and --tls-san are for a new cluster; later, set SSH_USER in cluster.env, or pass --tls-san to \
              'kelson certs renew'",
-        )),
+            ))
+        }
         ([], None) => {
             Err(CommandError::syntax("it requires NAME=ADDRESS for each member, such as m1=10.0.0.1"))
         }
@@ -89,9 +95,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             )?)
         }
         (members, archive) => {
-            let server_names = ServerNames::of(arguments, &names)?;
+            let server_names = ServerNames::of(&arguments.server_names, &names)?;
             let directory = Directory::empty(root)?;
-            create(directory, members, archive, ssh_user.as_deref(), &server_names)?;
+            create(directory, members, archive, ssh_user, &server_names)?;
             gitignore::hide_snapshots(root)?;
             let names = names.join(", ");
             Ok(write!(

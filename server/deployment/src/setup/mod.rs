@@ -41,15 +41,7 @@ pub(crate) mod settings;
 pub(crate) mod static_pod;
 pub(crate) mod trust_log;
 
-use std::path::Path;
-
-use kelson_commands::common::arguments::Arguments;
 use kelson_commands::common::output::CommandError;
-
-/// Returns the path of the cluster's directory, which is the first operand of `init`, `certs` and `cluster`.
-pub(super) fn directory_operand(arguments: &Arguments) -> &Path {
-    Path::new(&arguments.operands[0])
-}
 
 /// Reports `error` with its causes as a mistake in the command line, which has an exit code of its own.
 pub(super) fn syntax_error(error: anyhow::Error) -> CommandError {

@@ -151,6 +151,11 @@ pub(crate) fn check_login(name: &str) -> anyhow::Result<()> {
     }
 }
 
+/// Parses the value of `--ssh-user`.
+pub(crate) fn parse_login(name: &str) -> anyhow::Result<String> {
+    check_login(name).map(|()| name.to_owned())
+}
+
 /// Checks the name of a member, a client or a user. `is_reserved` is called with the name in lower case,
 /// because a file system may ignore case.
 fn check_name(name: &str, is_reserved: impl Fn(&str) -> bool) -> anyhow::Result<()> {

@@ -4,20 +4,24 @@
 //! that all others have.
 
 use anyhow::anyhow;
+use clap::Args;
+use kelson_commands::common::values::{invalid, items};
 
 use super::certificate::Certificate;
 use super::directory::Directory;
 use super::environment::PEER_URLS;
 use super::names::Address;
 use super::settings;
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
-#[rustfmt::skip]
-pub(crate) const FLAG: Flag = Flag::value("tls-san", "", "[MEMBER=]NAME: an additional host name or address \
-     for the server certificates of all members or of one, such as that of a load balancer. The flag can be \
-     repeated.");
+/// The flag that [`ServerNames`] reads.
+#[derive(Args)]
+pub struct TlsSan {
+    /// An additional host name or address for the server certificates of all members or of one, such as that
+    /// of a load balancer. The flag can be repeated.
+    #[arg(long, value_name = "[MEMBER=]NAME")]
+    pub(super) tls_san: Vec<String>,
+}
 
 /// The values of `--tls-san`, each with the member that it is limited to.
 #[derive(Default)]
@@ -25,7 +29,7 @@ pub(crate) struct ServerNames(Vec<(Option<String>, Address)>);
 
 impl ServerNames {
     /// Reads the flag. It may name only `members`.
-    pub(crate) fn of(arguments: &Arguments, members: &[String]) -> Result<Self, CommandError> {
+    pub(crate) fn of(flag: &TlsSan, members: &[String]) -> Result<Self, CommandError> {
         let parse = |text: &str| match text.split_once('=') {
             Some((member, _)) if !members.iter().any(|known| known == member) => {
                 Err(anyhow!("expected one of {} before the =", members.join(", ")))
@@ -33,7 +37,9 @@ impl ServerNames {
             Some((member, name)) => Ok((Some(member.to_owned()), Address::parse(name)?)),
             None => Ok((None, Address::parse(text)?)),
         };
-        Ok(Self(arguments.list(FLAG.name, parse)?))
+        let names = items(&flag.tls_san).into_iter();
+        let names = names.map(|text| parse(&text).map_err(|cause| invalid("--tls-san", &text, &cause)));
+        Ok(Self(names.collect::<Result<_, _>>()?))
     }
 
     /// Returns the names that are meant for `member`.

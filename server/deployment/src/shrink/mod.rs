@@ -14,16 +14,14 @@ mod pods;
 mod release;
 mod rollout;
 
-use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use kelson_commands::common::arguments::Arguments;
+use clap::Args;
 use kelson_commands::common::blocking::Blocking;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::connection;
-use kelson_commands::common::flag::Flag;
+use kelson_commands::common::connection::Connection;
 use kelson_commands::common::output::{CommandError, print};
+use kelson_commands::common::values::duration;
 use kelson_proto::etcdserverpb as pb;
 use kelson_proto::etcdserverpb::cluster_client::ClusterClient;
 use kelson_shared::base::key_text::printable;
@@ -35,23 +33,27 @@ use self::pods::Pod;
 use self::release::Release;
 use crate::setup::syntax_error;
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "shrink",
-    synopsis: "--peer-urls URLS [flags]",
-    summary: "Remove members safely, before they are stopped.",
-    about: "Remove each member that has one of these peer URLs, one at a time, and as soon as that is safe. \
-         Exits with 0 once no such member is left, or if the cluster is unreachable and none of the URLs' \
-         host names exists. Pass the endpoints of the members that stay.",
-    takes: Takes::Operands(&[]),
-    flags: &[&[
-        Flag::value("peer-urls", "", "Peer URLs, separated by commas. A URL that belongs to no member is ignored."),
-        Flag::value("timeout", "2m", "How long to keep trying."),
-        Flag::value("settle", "10s", "While one of the host names still exists, how long the cluster must \
-             stay free of these peer URLs."),
-    ], connection::FLAGS],
-    run,
-};
+/// Remove each member that has one of these peer URLs, one at a time, and as soon as that is safe.
+///
+/// Exits with 0 once no such member is left, or if the cluster is unreachable and none of the URLs' host
+/// names exists. Pass the endpoints of the members that stay.
+#[derive(Args)]
+pub struct Shrink {
+    /// Peer URLs, separated by commas. A URL that belongs to no member is ignored.
+    #[arg(long, value_name = "URLS", value_parser = Url::parse_list)]
+    peer_urls: Urls,
+    /// How long to keep trying.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration)]
+    timeout: Duration,
+    /// While one of the host names still exists, how long the cluster must stay free of these peer URLs.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    settle: Duration,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// The URLs in one value. clap would take a field of type `Vec` for a flag whose repetitions add up.
+type Urls = Vec<Url>;
 
 /// Pause between two attempts. A member must have been connected for 5 s to count towards the remaining
 /// quorum.
@@ -67,13 +69,13 @@ struct Options {
     release: Release,
 }
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+pub fn run(arguments: &Shrink) -> Result<(), CommandError> {
     let mut options = Options {
-        peer_urls: arguments.required("peer-urls", Url::parse_list)?,
-        timeout: arguments.duration("timeout")?,
-        settle: arguments.duration("settle")?,
+        peer_urls: arguments.peer_urls.clone(),
+        timeout: arguments.timeout,
+        settle: arguments.settle,
         release: Release::from_environment().map_err(syntax_error)?,
-        access: connection::access(arguments)?,
+        access: arguments.connection.access()?,
     };
     // The chart passes the contents of `--auth-root-password-file`, whose final line break is not part of the
     // password.

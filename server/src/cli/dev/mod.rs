@@ -10,13 +10,13 @@ mod terminal;
 
 use std::error::Error;
 use std::fmt::Write as _;
-use std::io::Write;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use kelson_commands::common::arguments::{Arguments, plain};
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use kelson_commands::common::output::{CommandError, print};
+use kelson_commands::common::values::{Sourced, WithSource, decimal, port};
 use kelson_member::logging;
 use kelson_shared::base::descriptors;
 use kelson_shared::base::runtime::Runtime;
@@ -28,54 +28,68 @@ use tokio::sync::mpsc;
 use self::console::Console;
 use crate::embed::{self, Builder, Cluster};
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "dev",
-    synopsis: "[flags] [-- SERVER FLAGS]",
-    summary: "Start a throwaway cluster on this machine.",
-    about: "Start a throwaway cluster on this machine. Ctrl-C stops it and deletes its data.\n\
-            In a terminal, type `stop NAME` or `start NAME` to stop a member as if it had crashed, or to start it again.\n\
-            Every member gets the flags after --, such as --quota-backend-bytes=1000000. ETCD_* variables are not read.\n\
-         The members share one process, and do not fsync. In a container, pass --listen 0.0.0.0 and \
-         publish each port under the same number, because the members tell clients to connect to \
-         127.0.0.1.",
-    takes: Takes::WordsAfterDashes,
-    flags: &[&[
-        Flag::value("members", "1", "Number of members, from 1 to 9."),
-        Flag::switch("witness", "false", "Prefer the first member as the leader, and make the last one a witness. It implies --members=3 or more."),
-        Flag::value("replicas", "0", "Number of read replicas, in addition to --members. Both together are at most 9."),
-        Flag::value("port", "", "Client port of the first member; the others follow it. By default, free ports."),
-        Flag::value("listen", "127.0.0.1", "IP address for clients; 0.0.0.0 lets a container publish the ports. No credentials are asked for."),
-        Flag::value("log-level", "error", "debug, info, warn or error."),
-    ]],
-    run,
-};
+/// Start a throwaway cluster on this machine.
+///
+/// Ctrl-C stops it and deletes its data.
+///
+/// In a terminal, type `stop NAME` or `start NAME` to stop a member as if it had crashed, or to start it
+/// again.
+///
+/// Every member gets the flags after --, such as --quota-backend-bytes=1000000. ETCD_* variables are not
+/// read.
+///
+/// The members share one process, and do not fsync. In a container, pass --listen 0.0.0.0 and publish each
+/// port under the same number, because the members tell clients to connect to 127.0.0.1.
+#[derive(Args)]
+#[command(override_usage = "kelson dev [flags] [-- SERVER FLAGS]")]
+pub(super) struct Dev {
+    /// Number of members, from 1 to 9.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = WithSource(decimal::<usize>))]
+    members: Sourced<usize>,
+    /// Prefer the first member as the leader, and make the last one a witness. It implies --members=3 or
+    /// more.
+    #[arg(long)]
+    witness: bool,
+    /// Number of read replicas, in addition to --members. Both together are at most 9.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = decimal::<usize>)]
+    replicas: usize,
+    /// Client port of the first member; the others follow it. By default, free ports.
+    #[arg(long, value_name = "N", value_parser = port)]
+    port: Option<u16>,
+    /// IP address for clients; 0.0.0.0 lets a container publish the ports. No credentials are asked for.
+    #[arg(long, default_value = "127.0.0.1", value_name = "ADDRESS")]
+    listen: IpAddr,
+    /// The least important lines that are logged.
+    #[arg(long, value_name = "LEVEL", default_value = "error", value_parser = log_level())]
+    log_level: LogLevel,
+    #[arg(last = true)]
+    server_flags: Vec<String>,
+}
 
 /// How often to check whether any member still runs.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut builder = (arguments.operands.iter().fold(Cluster::builder(), Builder::flag))
-        .members(arguments.required("members", plain)?)
-        .listen(arguments.required("listen", plain)?);
-    if let Some(port) = arguments.typed("port", plain)? {
-        builder = builder.first_client_port(port);
-    }
-    let has_witness = arguments.is_set("witness")?;
-    if has_witness {
-        builder = builder.with_witness();
-        if !arguments.is_given("members") {
-            builder = builder.members(3);
-        }
-    }
-    let level = match arguments.choice("log-level", &["debug", "info", "warn", "error"])? {
+fn log_level() -> impl TypedValueParser<Value = LogLevel> {
+    PossibleValuesParser::new(["debug", "info", "warn", "error"]).map(|name| match name.as_str() {
         "debug" => LogLevel::Debug,
         "info" => LogLevel::Info,
         "warn" => LogLevel::Warn,
         _ => LogLevel::Error,
-    };
-    let replicas = arguments.required("replicas", plain)?;
-    serve(builder, level, has_witness, replicas).map_err(|error| match error.downcast_ref() {
+    })
+}
+
+pub(super) fn run(arguments: &Dev) -> Result<(), CommandError> {
+    let Dev { witness, replicas, log_level, .. } = *arguments;
+    let members = if witness && arguments.members.is_default() { 3 } else { arguments.members.value };
+    let builder = arguments.server_flags.iter().fold(Cluster::builder(), Builder::flag);
+    let mut builder = builder.members(members).listen(arguments.listen);
+    if let Some(port) = arguments.port {
+        builder = builder.first_client_port(port);
+    }
+    if witness {
+        builder = builder.with_witness();
+    }
+    serve(builder, log_level, witness, replicas).map_err(|error| match error.downcast_ref() {
         Some(embed::Error::Invalid(cause)) => CommandError::syntax(cause),
         _ => CommandError::Failed(error.to_string()),
     })

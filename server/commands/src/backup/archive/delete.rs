@@ -3,44 +3,40 @@
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_archive::name::{File, IdFile};
 use kelson_archive::{deletion, name, time};
 use kelson_shared::status::units::bytes;
 
-use super::source::{Source, TIMELINE, now_ms};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, IDENTITY};
+use super::source::{Archive, Source, now_ms};
 use crate::common::output::CommandError;
 use crate::common::progress;
+use crate::common::secrets::Identity;
+use crate::common::syntax::ignored;
 
 /// Age of the newest segment below which a timeline may be a running cluster's, in milliseconds. An idle
 /// cluster writes a segment each minute.
 const LIVE_MS: u64 = 3 * 60_000;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "archive delete",
-    synopsis: "URL --timeline ID [flags]",
-    summary: "Delete a timeline.",
-    about: "Delete all files of one timeline, such as that of the cluster before a restore.",
-    takes: Takes::Operands(&["URL"]),
-    flags: &[&[
-        TIMELINE.help("The beginning of its id."),
-        Flag::switch("apply", "false", "Delete. Without it, only show what would be deleted."),
-        Flag::switch("force", "false", "Delete it even if it is the newest, or was written to in the last 3 minutes."),
-        IDENTITY.ignored(),
-    ]],
-    run,
-};
+/// Delete all files of one timeline, such as that of the cluster before a restore.
+#[derive(Args)]
+#[command(arg = ignored("identity"), override_usage = "kelson archive delete URL --timeline ID [flags]")]
+pub struct Delete {
+    #[command(flatten)]
+    archive: Archive,
+    /// Delete. Without it, only show what would be deleted.
+    #[arg(long)]
+    apply: bool,
+    /// Delete it even if it is the newest, or was written to in the last 3 minutes.
+    #[arg(long)]
+    force: bool,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let should_delete = arguments.is_set("apply")?;
-    let is_forced = arguments.is_set("force")?;
-    if arguments.text("timeline").is_none_or(|id| id.is_empty() || id.contains('/')) {
+pub(super) fn run(arguments: &Delete, output: &mut dyn Write) -> Result<(), CommandError> {
+    if arguments.archive.timeline.as_ref().is_none_or(|id| id.is_empty() || id.contains('/')) {
         return Err(CommandError::syntax("--timeline must name a whole timeline"));
     }
-    let source = Source::open(arguments, std::env::temp_dir())?;
+    let source = Source::open(&arguments.archive, &Identity::default(), std::env::temp_dir())?;
     let [listing] = source.timelines().collect::<Vec<_>>()[..] else {
         return Err(CommandError::Failed(
             "several timelines begin with that; give more of the id".to_owned(),
@@ -57,12 +53,12 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     // The newest timeline is protected at any age, because the local clock may be ahead of the cluster's.
     let is_newest = source.catalog.timelines.last().is_some_and(|last| last.id == listing.id);
     let may_be_in_use = is_newest || has_recent_write;
-    if may_be_in_use && !is_forced {
+    if may_be_in_use && !arguments.force {
         return Err(CommandError::Failed(format!(
             "a running cluster may be using {description}; --force deletes it anyway"
         )));
     }
-    if !should_delete {
+    if !arguments.apply {
         return Ok(writeln!(output, "would delete {description}; repeat with --apply")?);
     }
     let mut bar = progress::bar("deleting", size(&files));

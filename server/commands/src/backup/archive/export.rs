@@ -3,44 +3,53 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use kelson_archive::time;
 use kelson_shared::base::write_behind::write_behind;
 use kelson_shared::data::snapshot_file::{SnapshotFile, check_rows};
 
-use super::source::{self, Source};
+use super::source::{self, Archive, Moment, Source};
 use crate::backup::destination;
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
 use crate::common::output::CommandError;
 use crate::common::progress;
+use crate::common::secrets::Identity;
 
 /// Revisions that the suggested bump leaves for writes that never reached the archive.
 const UNARCHIVED_REVISIONS: u64 = 1_000_000_000;
 
-pub(super) const COMMAND: Command = Command {
-    name: "archive export",
-    synopsis: "URL (--at TIME | --revision N) FILE [flags]",
-    summary: "Write an etcd snapshot of one moment.",
-    about: "Write the keys, leases, users and roles of one moment to FILE, which must not exist and is not encrypted. It is \
-            a snapshot that `kelson snapshot restore` and `etcdutl` take. FILE's directory needs room for 3 times the \
-            database.\n\
-         A time needs a date and a time zone, unless it is relative. Times come from the leader's clock, \
-         so use --revision if that clock has jumped back by more than 10 s.\n\
-         With several timelines, `latest` needs --timeline, because the newest could be that of an \
-         accidentally empty cluster. The exception is a timeline that continues another, as after a forced \
-         start.",
-    takes: Takes::Operands(&["URL", "file"]),
-    flags: &[source::MOMENT],
-    run,
-};
+/// Write the keys, leases, users and roles of one moment to FILE, which must not exist and is not encrypted.
+///
+/// It is a snapshot that `kelson snapshot restore` and `etcdutl` take. FILE's directory needs room for 3
+/// times the database.
+///
+/// A time needs a date and a time zone, unless it is relative. Times come from the leader's clock, so use
+/// --revision if that clock has jumped back by more than 10 s.
+///
+/// With several timelines, `latest` needs --timeline, because the newest could be that of an accidentally
+/// empty cluster. The exception is a timeline that continues another, as after a forced start.
+#[derive(Args)]
+#[command(override_usage = "kelson archive export URL (--at TIME | --revision N) FILE [flags]")]
+pub struct Export {
+    #[command(flatten)]
+    archive: Archive,
+    file: PathBuf,
+    #[command(flatten)]
+    moment: Moment,
+    #[command(flatten)]
+    identity: Identity,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let target = source::target(arguments)?;
-    let path = Path::new(&arguments.operands[1]);
+pub(super) fn run(arguments: &Export, output: &mut dyn Write) -> Result<(), CommandError> {
+    let target = arguments.moment.target()?;
+    let path = &arguments.file;
     destination::check_new(path)?;
     let directory = path.parent().filter(|parent| *parent != Path::new(""));
     let mut file = SnapshotFile::create(path)?;
-    let source = Source::open(arguments, directory.map_or(PathBuf::from("."), Path::to_owned))?;
+    let source = Source::open(
+        &arguments.archive,
+        &arguments.identity,
+        directory.map_or(PathBuf::from("."), Path::to_owned),
+    )?;
     let restored = source.restore(target, &source::with_prefix(Vec::new()))?;
     let merge = &restored.merge;
     let write = |file: &mut SnapshotFile| {

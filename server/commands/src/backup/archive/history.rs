@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use clap::Args;
 use futures::StreamExt;
 use kelson_archive::catalog::Listing;
 use kelson_archive::name::File;
@@ -18,40 +19,39 @@ use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 use serde_json::json;
 
-use super::source::{self, PERIOD, Source, TIMELINE};
-use crate::backup::authors::{Authors, BY};
-use crate::backup::diff::{self, VALUES};
-use crate::backup::kubernetes::deletions::{DELETIONS, Deletions};
+use super::source::{self, Archive, Period, Source};
+use crate::backup::authors::Authors;
+use crate::backup::diff;
+use crate::backup::history_flags::HistoryFlags;
+use crate::backup::kubernetes::deletions::Deletions;
 use crate::backup::kubernetes::value::Phase;
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{IDENTITY, PREFIX, WRITE_OUT};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
+use crate::common::secrets::Identity;
+use crate::common::values::Format;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "archive history",
-    synopsis: "URL [flags]",
-    summary: "Show when each key changed, and by whom.",
-    about: "List the changes of keys, oldest first: time, revision, CREATE, UPDATE or DELETE, key, user, the member that \
-            received the request, and its kind. `archive undo` takes changes back.\n\
-            --deletions, --values and -w json need the previous values, and unpack a base in $TMPDIR for them.\n\
-         The user is the authenticated one, or else the common name of the client's certificate. The last \
-         line, on standard error, says where the archive ends.",
-    takes: Takes::Operands(&["URL"]),
-    flags: &[PERIOD, &[
-        PREFIX,
-        DELETIONS,
-        BY,
-        VALUES,
-        TIMELINE,
-        IDENTITY,
-        WRITE_OUT.help("Output format: simple, or json for one object per line with key, value and previous value \
-            in base64."),
-    ]],
-    run,
-};
+/// Show when each key changed, and by whom.
+///
+/// List the changes of keys, oldest first: time, revision, CREATE, UPDATE or DELETE, key, user, the member
+/// that received the request, and its kind. `archive undo` takes changes back.
+///
+/// --deletions, --values and -w json need the previous values, and unpack a base in $TMPDIR for them.
+///
+/// The user is the authenticated one, or else the common name of the client's certificate. The last line, on
+/// standard error, says where the archive ends.
+#[derive(Args)]
+pub struct ListHistory {
+    #[command(flatten)]
+    archive: Archive,
+    #[command(flatten)]
+    period: Period,
+    #[command(flatten)]
+    authors: Authors,
+    #[command(flatten)]
+    history: HistoryFlags,
+    #[command(flatten)]
+    identity: Identity,
+}
 
 /// A listing of changes in progress.
 struct History<'a> {
@@ -71,22 +71,19 @@ struct History<'a> {
     unreadable_files: u64,
 }
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let is_json = arguments.choice("write-out", &["simple", "json"])? == "json";
-    let filter = source::with_prefix(arguments.key("prefix")?.unwrap_or_default());
-    let (times, authors) = (source::period(arguments)?, Authors::of(arguments)?);
-    let shows_values = arguments.is_set("values")?;
-    let deletions = arguments.is_set("deletions")?.then(Deletions::default);
-    let source = &Source::open(arguments, std::env::temp_dir())?;
+pub(super) fn run(arguments: &ListHistory, output: &mut dyn Write) -> Result<(), CommandError> {
+    let flags = &arguments.history;
+    let times = arguments.period.times()?;
+    let source = &Source::open(&arguments.archive, &arguments.identity, std::env::temp_dir())?;
     let mut history = History {
         source,
         output,
-        filter,
+        filter: source::with_prefix(flags.prefix.clone().unwrap_or_default()),
         times,
-        authors,
-        shows_values,
-        is_json,
-        deletions,
+        authors: arguments.authors.clone(),
+        shows_values: flags.values,
+        is_json: flags.write_out == Format::Json,
+        deletions: flags.deletions.then(Deletions::default),
         state: None,
         changes: 0,
         unreadable_files: 0,

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_archive::catalog::{Listing, Range};
 use kelson_archive::name::{Content, File};
 use kelson_archive::route::describe_gap;
@@ -9,38 +10,36 @@ use kelson_archive::{name, time};
 use kelson_shared::status::units::bytes;
 use serde_json::json;
 
-use super::source::{Source, TIMELINE};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{IDENTITY, WRITE_OUT};
+use super::source::{Archive, Source};
 use crate::common::output::CommandError;
+use crate::common::secrets::Identity;
+use crate::common::syntax::ignored;
+use crate::common::values::Format;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "archive list",
-    synopsis: "URL [flags]",
-    summary: "Show the times that can be restored.",
-    about: "Show each timeline, the one with the newest changes last, and its ranges of restorable times and revisions. \
-            A restored, cloned or empty cluster has a timeline of its own.",
-    takes: Takes::Operands(&["URL"]),
-    flags: &[&[
-        TIMELINE,
-        WRITE_OUT.help("Output format: simple, or json for one object per timeline and line."),
-        IDENTITY.ignored(),
-    ]],
-    run,
-};
+/// Show each timeline, the one with the newest changes last, and its ranges of restorable times and
+/// revisions.
+///
+/// A restored, cloned or empty cluster has a timeline of its own.
+#[derive(Args)]
+#[command(arg = ignored("identity"))]
+pub struct List {
+    #[command(flatten)]
+    archive: Archive,
+    /// Output format. json has one object per timeline and line.
+    #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
+    #[arg(value_parser = Format::among(&[Format::Simple, Format::Json]))]
+    write_out: Format,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let is_json = arguments.choice("write-out", &["simple", "json"])? == "json";
-    let source = Source::open(arguments, std::env::temp_dir())?;
+pub(super) fn run(arguments: &List, output: &mut dyn Write) -> Result<(), CommandError> {
+    let source = Source::open(&arguments.archive, &Identity::default(), std::env::temp_dir())?;
     for listing in source.timelines() {
         let id = name::directory(listing.id);
         let ranges = listing.ranges();
         let bases = listing.bases.len();
         let segments = listing.links.len();
         let size = listing.files().map(|file| file.bytes).fold(0, u64::saturating_add);
-        if is_json {
+        if arguments.write_out == Format::Json {
             let ranges: Vec<_> = ranges.iter().map(|range| {
                 let (from, to) = times(range).unzip();
                 json!({"timeline": range.id, "from": from, "to": to, "from_revision": range.first.revision, "to_revision": range.last.revision})

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clap::Args;
 use kelson_archive::catalog::{Catalog, Listing};
 use kelson_archive::client::{TOOL_PATIENCE, User};
 use kelson_archive::object_bucket::ObjectBucket;
@@ -17,31 +18,83 @@ use kelson_shared::base::key_text::printable;
 use kelson_shared::base::runtime::Runtime;
 use kelson_shared::base::write_behind::write_behind;
 use kelson_shared::config::archive::Location;
+use kelson_shared::config::flags::quantity;
 use kelson_storage::etcd::{Database, KeyFilter};
 
-use crate::common::arguments::Arguments;
-use crate::common::flag::{Flag, IDENTITY};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
+use crate::common::secrets::Identity;
 
-pub(super) const TIMELINE: Flag =
-    Flag::value("timeline", "", "Only the timelines whose id begins with this.");
+/// The archive that a command reads.
+#[derive(Args)]
+pub(in crate::backup) struct Archive {
+    pub url: String,
+    /// Only the timelines whose id begins with this.
+    #[arg(long, value_name = "ID")]
+    pub timeline: Option<String>,
+}
 
 /// The flags that select one moment.
-#[rustfmt::skip]
-pub(super) const MOMENT: &[Flag] = &[
-    Flag::value("at", "", "A time, such as 2026-03-08T09:02:10Z or '10m ago', or `latest`. Changes at that time are included."),
-    Flag::value("revision", "", "A revision instead."),
-    TIMELINE.help("The beginning of a timeline's id; required if several have that moment."),
-    IDENTITY,
-];
+#[derive(Args)]
+pub(super) struct Moment {
+    /// A time, such as 2026-03-08T09:02:10Z or '10m ago', or `latest`. Changes at that time are included.
+    /// --timeline is required if several timelines have that moment.
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    at: Option<Target>,
+    /// A revision instead.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    revision: Option<u64>,
+}
+
+impl Moment {
+    pub(super) fn target(&self) -> Result<Target, CommandError> {
+        match (self.at, self.revision) {
+            (Some(target), None) => Ok(target),
+            (None, Some(revision)) => Ok(Target::Revision(revision)),
+            _ => Err(CommandError::syntax("give either --at or --revision")),
+        }
+    }
+}
 
 /// The flags that select a period.
-#[rustfmt::skip]
-pub(super) const PERIOD: &[Flag] = &[
-    Flag::value("since", "", "Select the changes from this time on, such as 2026-03-08T09:02:10Z or '2d ago'."),
-    Flag::value("until", "", "Select the changes up to this time."),
-];
+#[derive(Args)]
+pub(super) struct Period {
+    /// Select the changes from this time on, such as 2026-03-08T09:02:10Z or '2d ago'.
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    pub since: Option<Time>,
+    /// Select the changes up to this time.
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    until: Option<Time>,
+}
+
+impl Period {
+    /// Returns the period in Unix milliseconds.
+    pub(super) fn times(&self) -> Result<RangeInclusive<u64>, CommandError> {
+        let times = self.since.map_or(0, |time| time.ms)..=self.until.map_or(u64::MAX, |time| time.ms);
+        match times.is_empty() {
+            true => Err(CommandError::syntax("--since is after --until")),
+            false => Ok(times),
+        }
+    }
+
+    /// Whether the period moves with the clock.
+    pub(super) fn is_relative(&self) -> bool {
+        self.since.iter().chain(&self.until).any(|time| time.is_relative)
+    }
+}
+
+/// One end of a [`Period`].
+#[derive(Clone, Copy)]
+pub(super) struct Time {
+    ms: u64,
+    is_relative: bool,
+}
+
+impl Time {
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self { ms: time::parse(text, now_ms())?, is_relative: time::is_relative(text) })
+    }
+}
 
 /// A listed archive.
 pub(super) struct Source {
@@ -53,11 +106,15 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Lists the archive at the operand. Scratch files go to `scratch`.
-    pub(super) fn open(arguments: &Arguments, scratch: PathBuf) -> Result<Self, CommandError> {
-        let location = location(arguments)?;
+    /// Lists `archive`. Scratch files go to `scratch`.
+    pub(super) fn open(
+        archive: &Archive,
+        identity: &Identity,
+        scratch: PathBuf,
+    ) -> Result<Self, CommandError> {
+        let location = location(&archive.url)?;
         let cannot_list = |error| CommandError::Failed(format!("cannot list {location}: {error}"));
-        let identities = arguments.identities()?;
+        let identities = identity.load()?;
         let runtime = Runtime::new()?;
         let bucket = Arc::new(
             ObjectBucket::open(&location, User::Tool(warn_of_retry), Vec::new()).map_err(cannot_list)?,
@@ -81,7 +138,7 @@ impl Source {
         let source = Self {
             reader: Reader { bucket, identities, scratch },
             catalog,
-            selector: arguments.text("timeline").unwrap_or_default().to_owned(),
+            selector: archive.timeline.clone().unwrap_or_default(),
             runtime,
         };
         if source.timelines().next().is_none() {
@@ -165,14 +222,15 @@ impl Source {
     }
 }
 
-/// Returns the state of all keys at `--at` as a snapshot, in an encrypted temporary file, and
+/// Returns the state of all keys at `target` as a snapshot, in an encrypted temporary file, and
 /// [`Source::highest_revision`]. It tells `output` which moment that is.
 pub(in crate::backup) fn snapshot(
-    arguments: &Arguments,
+    archive: &Archive,
+    identity: &Identity,
+    target: Target,
     output: &mut dyn Write,
 ) -> Result<(Database, u64), CommandError> {
-    let target = moment(arguments)?;
-    let source = Source::open(arguments, std::env::temp_dir())?;
+    let source = Source::open(archive, identity, std::env::temp_dir())?;
     let Restored { merge, id, time_ms, .. } = source.restore(target, &with_prefix(Vec::new()))?;
     let write = || {
         let mut file = InputFile::temporary(&source.reader.scratch, true)?;
@@ -187,9 +245,9 @@ pub(in crate::backup) fn snapshot(
     Ok((Database::open(&file.into_disk(name)?, name)?, source.highest_revision()))
 }
 
-/// Reads the operand.
-pub(super) fn location(arguments: &Arguments) -> Result<Location, CommandError> {
-    Location::parse(&arguments.operands[0]).map_err(|why| CommandError::Syntax(format!("invalid URL: {why}")))
+/// Parses the operand. clap does not, because its error would quote a URL that may have credentials.
+pub(super) fn location(url: &str) -> Result<Location, CommandError> {
+    Location::parse(url).map_err(|why| CommandError::Syntax(format!("invalid URL: {why}")))
 }
 
 fn warn_of_retry(cause: &str) {
@@ -200,35 +258,12 @@ fn warn_of_retry(cause: &str) {
     ));
 }
 
-/// Reads `--at` or `--revision`.
-pub(super) fn target(arguments: &Arguments) -> Result<Target, CommandError> {
-    match (arguments.text("at"), arguments.number("revision")?) {
-        (Some(_), None) => moment(arguments),
-        (None, Some(revision)) => Ok(Target::Revision(revision)),
-        _ => Err(CommandError::syntax("give either --at or --revision")),
+/// Parses the value of `--at`.
+pub(in crate::backup) fn moment(text: &str) -> Result<Target, String> {
+    match text {
+        "latest" => Ok(Target::Latest),
+        _ => time::parse(text, now_ms()).map(Target::Time),
     }
-}
-
-/// Reads `--at`.
-fn moment(arguments: &Arguments) -> Result<Target, CommandError> {
-    match arguments.text("at") {
-        Some("latest") => Ok(Target::Latest),
-        _ => Ok(Target::Time(time_of(arguments, "at")?.unwrap_or_default())),
-    }
-}
-
-/// Reads [`PERIOD`], in Unix milliseconds.
-pub(super) fn period(arguments: &Arguments) -> Result<RangeInclusive<u64>, CommandError> {
-    let period = time_of(arguments, "since")?.unwrap_or(0)..=time_of(arguments, "until")?.unwrap_or(u64::MAX);
-    match period.is_empty() {
-        true => Err(CommandError::syntax("--since is after --until")),
-        false => Ok(period),
-    }
-}
-
-/// Returns the value of a flag that is a time, in Unix milliseconds.
-pub(super) fn time_of(arguments: &Arguments, name: &str) -> Result<Option<u64>, CommandError> {
-    arguments.typed(name, |text| time::parse(text, now_ms()))
 }
 
 pub(super) fn now_ms() -> u64 {

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use clap::Args;
 use futures::StreamExt;
 use kelson_archive::catalog::{Link, Listing};
 use kelson_archive::name::Content;
@@ -13,16 +14,15 @@ use kelson_archive::{name, time};
 use kelson_storage::archive::{Boundary, Record};
 use kelson_storage::key_value::KeyValue;
 
-use super::source::{self, PERIOD, Source, TIMELINE};
-use crate::backup::authors::{Authors, BY};
-use crate::backup::put_back::undo::{self, Change, NamespaceHistory, Tally, Undo};
-use crate::backup::put_back::{Cluster, KEY_FLAGS, Origin, WRITE_FLAGS};
-use crate::common::arguments::Arguments;
+use super::source::{Archive, Period, Source};
+use crate::backup::authors::Authors;
+use crate::backup::put_back::undo::{Change, NamespaceHistory, Tally, Undo, UndoFlags};
+use crate::backup::put_back::{Cluster, Origin};
 use crate::common::blocking::Blocking;
-use crate::common::command::{Command, Takes};
-use crate::common::flag::IDENTITY;
+use crate::common::connection::Connection;
 use crate::common::output::{CommandError, say};
-use crate::common::{connection, progress};
+use crate::common::progress;
+use crate::common::secrets::Identity;
 
 /// The pause between two listings, while the archive lacks the newest changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,24 +34,38 @@ const IDLE_POLLS_MAX: u32 = 20;
 /// The segments that one step of the backward search for a namespace's deletion reads.
 const SEARCHED_SEGMENTS: usize = 256;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "archive undo",
-    synopsis: "URL (--since TIME | --from-revision N | --namespace N) [flags]",
-    summary: "Revert selected changes in a running cluster.",
-    about: "Return each key to its state before the first selected change: restore overwritten and deleted keys, and delete \
-            created ones. A change is selected if it matches all flags. With --namespace and no beginning, the last deletion \
-            of that namespace is selected.\n\
-            A key that another change has touched too, in between or since, is a conflict. Keys with a lease are skipped. The \
-            write is atomic up to 128 keys and 1 MiB, and is safe to repeat with the same revisions. For Kubernetes, stop kube-controller-manager and \
-            all operators first. A base is unpacked in $TMPDIR.\n\
-         The command waits until the selected changes have reached the archive, and fails if they overlap \
-         a gap. A key that changes while the command runs stops it, and is not overwritten.\n\
-         With --etcd-prefix /kubernetes.io, --namespace includes OpenShift's objects under /openshift.io.",
-    takes: Takes::Operands(&["URL"]),
-    flags: &[PERIOD, &[BY], undo::FLAGS, KEY_FLAGS, WRITE_FLAGS, &[TIMELINE, IDENTITY], connection::FLAGS],
-    run,
-};
+/// Revert selected changes in a running cluster.
+///
+/// Return each key to its state before the first selected change: restore overwritten and deleted keys, and
+/// delete created ones. A change is selected if it matches all flags. With --namespace and no beginning, the
+/// last deletion of that namespace is selected.
+///
+/// A key that another change has touched too, in between or since, is a conflict. Keys with a lease are
+/// skipped. The write is atomic up to 128 keys and 1 MiB, and is safe to repeat with the same revisions. For
+/// Kubernetes, stop kube-controller-manager and all operators first. A base is unpacked in $TMPDIR.
+///
+/// The command waits until the selected changes have reached the archive, and fails if they overlap a gap. A
+/// key that changes while the command runs stops it, and is not overwritten.
+///
+/// With --etcd-prefix /kubernetes.io, --namespace includes OpenShift's objects under /openshift.io.
+#[derive(Args)]
+#[command(
+    override_usage = "kelson archive undo URL (--since TIME | --from-revision N | --namespace N) [flags]"
+)]
+pub struct UndoChanges {
+    #[command(flatten)]
+    archive: Archive,
+    #[command(flatten)]
+    period: Period,
+    #[command(flatten)]
+    authors: Authors,
+    #[command(flatten)]
+    undo: UndoFlags,
+    #[command(flatten)]
+    identity: Identity,
+    #[command(flatten)]
+    connection: Connection,
+}
 
 /// An undo, and the times that it selects.
 struct Request {
@@ -59,20 +73,19 @@ struct Request {
     times: RangeInclusive<u64>,
 }
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let times = source::period(arguments)?;
-    let is_relative = |name| arguments.given(name).is_some_and(time::is_relative);
-    if arguments.is_set("apply")? && (is_relative("since") || is_relative("until")) {
+pub(super) fn run(arguments: &UndoChanges, output: &mut dyn Write) -> Result<(), CommandError> {
+    let times = arguments.period.times()?;
+    if arguments.undo.applies() && arguments.period.is_relative() {
         return Err(CommandError::syntax(
             "a relative time moves with the clock, so --apply could undo other changes than the plan has shown. Run the \
              command without --apply, and then replace the times with the revisions that it prints",
         ));
     }
-    let has_start_time = arguments.is_given("since");
-    let undo = Undo::of(arguments, Origin::Archive, Authors::of(arguments)?, has_start_time)?;
+    let has_start_time = arguments.period.since.is_some();
+    let undo = Undo::of(&arguments.undo, Origin::Archive, arguments.authors.clone(), has_start_time)?;
     let mut request = Request { undo, times };
-    let mut cluster = Cluster::new(Blocking::connect(&connection::access(arguments)?)?);
-    let mut source = Source::open(arguments, std::env::temp_dir())?;
+    let mut cluster = Cluster::new(Blocking::connect(&arguments.connection.access()?)?);
+    let mut source = Source::open(&arguments.archive, &arguments.identity, std::env::temp_dir())?;
     request.await_end(&mut source, cluster.revision()?)?;
     if let Some(mut history) = request.undo.namespace_to_find() {
         request.search(&source, &mut history)?;
@@ -82,7 +95,8 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let rewind = request.undo.rewind(tally)?;
     // A later base already has some of the changes that are to be undone.
     let (oldest, newest) = rewind.revisions.clone().into_inner();
-    source.catalog = (source.catalog)
+    source.catalog = source
+        .catalog
         .without(|file| matches!(file.content, Content::Base(base) if base.at.revision > oldest));
     source.selector.clone_from(&id);
     let restored = source.restore(Target::Revision(newest), &rewind.filter).map_err(|error| {
@@ -91,7 +105,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             oldest + 1
         ))
     })?;
-    (request.undo).run(&rewind, &restored.merge, &format!("timeline {id}"), &mut cluster, output)
+    request.undo.run(&rewind, &restored.merge, &format!("timeline {id}"), &mut cluster, output)
 }
 
 impl Request {
@@ -246,5 +260,5 @@ fn read(
         }
         Ok::<_, ReadError>(())
     };
-    (source.runtime.block_on(reading)).map_err(|error| CommandError::Failed(error.to_string()))
+    source.runtime.block_on(reading).map_err(|error| CommandError::Failed(error.to_string()))
 }

@@ -6,6 +6,7 @@
 use std::io::Write;
 use std::ops::RangeInclusive;
 
+use clap::Args;
 use futures::StreamExt;
 use kelson_archive::catalog::{Catalog, Listing};
 use kelson_archive::name::{Base, Content, File};
@@ -17,30 +18,29 @@ use kelson_storage::archive::Records;
 use kelson_storage::etcd::{KeyFilter, Merge};
 
 use super::list;
-use super::source::{self, Source, TIMELINE};
-use crate::common::arguments::{Arguments, invalid};
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, IDENTITY};
+use super::source::{self, Archive, Source};
 use crate::common::output::CommandError;
 use crate::common::progress;
+use crate::common::secrets::Identity;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "archive verify",
-    synopsis: "URL [flags]",
-    summary: "Read every file, and check each base against the changes before it.",
-    about: "Read every file, and check that each base equals the one before it with the changes in between. Exit 1 if a \
-            file is damaged, a base is missing or differs, or there is a gap. $TMPDIR needs room for 4 times the database.",
-    takes: Takes::Operands(&["URL"]),
-    flags: &[&[
-        TIMELINE,
-        IDENTITY,
-        Flag::value("allow-gap", "", "FROM..TO: exit 0 despite a gap between these two times, such as the one that a crash of \
-            all members leaves. It may be repeated."),
-        Flag::switch("allow-gaps", "false", "Exit 0 despite any gap."),
-    ]],
-    run,
-};
+/// Read every file, and check that each base equals the one before it with the changes in between.
+///
+/// Exit 1 if a file is damaged, a base is missing or differs, or there is a gap. $TMPDIR needs room for 4
+/// times the database.
+#[derive(Args)]
+pub struct Verify {
+    #[command(flatten)]
+    archive: Archive,
+    #[command(flatten)]
+    identity: Identity,
+    /// Exit 0 despite a gap between these two times, such as the one that a crash of all members
+    /// leaves. It may be repeated.
+    #[arg(long, value_name = "FROM..TO", value_parser = parse_gap)]
+    allow_gap: Vec<RangeInclusive<u64>>,
+    /// Exit 0 despite any gap.
+    #[arg(long)]
+    allow_gaps: bool,
+}
 
 /// The verification of one timeline.
 struct Check<'a> {
@@ -55,11 +55,8 @@ struct Check<'a> {
     damaged_files: Vec<(File, String)>,
 }
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let allows_gaps = arguments.is_set("allow-gaps")?;
-    let known_gaps = arguments.all_given("allow-gap").into_iter().map(parse_gap);
-    let known_gaps = known_gaps.collect::<Result<Vec<_>, _>>()?;
-    let source = Source::open(arguments, std::env::temp_dir())?;
+pub(super) fn run(arguments: &Verify, output: &mut dyn Write) -> Result<(), CommandError> {
+    let source = Source::open(&arguments.archive, &arguments.identity, std::env::temp_dir())?;
     let mut is_sound = true;
     for listing in source.timelines() {
         let mut check = Check {
@@ -96,7 +93,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             let is_known = |known: &RangeInclusive<u64>| {
                 known.contains(&before.time_ms) && known.contains(&after.time_ms)
             };
-            if !allows_gaps && !known_gaps.iter().any(is_known) {
+            if !arguments.allow_gaps && !arguments.allow_gap.iter().any(is_known) {
                 let times = [before.time_ms.min(after.time_ms), before.time_ms.max(after.time_ms)];
                 let [from, to] = times.map(time::format);
                 writeln!(
@@ -112,12 +109,9 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
 }
 
 /// Parses a value of `--allow-gap` into Unix milliseconds.
-fn parse_gap(text: &str) -> Result<RangeInclusive<u64>, CommandError> {
-    let (from, to) = (text.split_once(".."))
-        .ok_or_else(|| invalid("allow-gap", text, "expected two times, as in FROM..TO"))?;
-    let [from, to] = [from, to]
-        .map(|part| time::parse(part, source::now_ms()).map_err(|why| invalid("allow-gap", text, &why)));
-    Ok(from?..=to?)
+fn parse_gap(text: &str) -> Result<RangeInclusive<u64>, String> {
+    let (from, to) = text.split_once("..").ok_or("expected two times, as in FROM..TO")?;
+    Ok(time::parse(from, source::now_ms())?..=time::parse(to, source::now_ms())?)
 }
 
 /// Writes a line for each of the `damaged_files` of `listing`. If the intact files cannot restore the moment

@@ -5,11 +5,6 @@ use std::collections::HashSet;
 use kelson_storage::key_value::KeyValue;
 
 use super::value::Phase;
-use crate::common::flag::Flag;
-
-#[rustfmt::skip]
-pub(crate) const DELETIONS: Flag = Flag::switch("deletions", "false",
-    "List only deletions, and the first change that marks a Kubernetes object for deletion.");
 
 /// Follows a history, to find where the deletion of each key begins and ends. Kubernetes first marks an
 /// object that has a finalizer, may then update it many times, and deletes its key last.

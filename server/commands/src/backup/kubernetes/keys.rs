@@ -3,12 +3,18 @@
 //! A resource has one part, or two if the first is `services`, `oauth` or an API group. So a cluster-scoped
 //! `GROUP/PLURAL/NAME` is in no namespace, whatever its plural.
 
-use crate::common::arguments::Arguments;
-use crate::common::flag::Flag;
-use crate::common::output::CommandError;
+use clap::Args;
 
-#[rustfmt::skip]
-pub(crate) const ETCD_PREFIX: Flag = Flag::value("etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.");
+use crate::common::values::{self, KeyBytes};
+
+/// The flag that names the [`Root`].
+#[derive(Args)]
+pub(crate) struct EtcdPrefix {
+    /// kube-apiserver's --etcd-prefix; by default /registry.
+    // It has no `default_value`, because an empty prefix must not stand for that.
+    #[arg(long, value_name = "PREFIX", value_parser = values::key)]
+    etcd_prefix: Option<KeyBytes>,
+}
 
 /// The resources that some check treats specially. `DEFINITIONS` are the CustomResourceDefinitions (CRDs).
 const NAMESPACES: &[u8] = b"namespaces/";
@@ -35,12 +41,8 @@ const BUILT_IN_GROUPS: [&[u8]; 2] = [b"apiextensions.k8s.io", b"apiregistration.
 pub(crate) struct Root(Vec<u8>);
 
 impl Root {
-    /// Reads [`ETCD_PREFIX`].
-    pub(crate) fn of(arguments: &Arguments) -> Result<Self, CommandError> {
-        Ok(Self::new(match arguments.given("etcd-prefix") {
-            Some("") => Vec::new(),
-            _ => arguments.key("etcd-prefix")?.unwrap_or_default(),
-        }))
+    pub(crate) fn of(flag: &EtcdPrefix) -> Self {
+        Self::new(flag.etcd_prefix.clone().unwrap_or_else(|| b"/registry".to_vec()))
     }
 
     pub(super) fn new(mut prefix: Vec<u8>) -> Self {

@@ -1,28 +1,33 @@
 //! [`Job`]: checks a plan for hazards, and writes it.
 
+use clap::Args;
 use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
 use super::outlook::Outlook;
 use super::plan::{self, Action, Step, count};
-use super::selection::Selection;
+use super::selection::{Selection, SelectionFlags};
 use super::{
     controllers, definitions, deleted, encryption, order, orphans, provenance, recreated, terminating,
 };
 use crate::backup::kubernetes::keys::Root;
-use crate::common::arguments::Arguments;
-use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
 
-/// The flags that allow the write.
-#[rustfmt::skip]
-pub(crate) const WRITE_FLAGS: &[Flag] = &[
-    Flag::switch("apply", "false", "Write. Without it, only show the plan."),
-    Flag::switch("force", "false", "Write although Kubernetes would delete these or other objects, kube-apiserver may not read a \
-        value, or that cannot be checked."),
-];
+/// The flags that `put-back` and `undo` share.
+#[derive(Args)]
+pub(super) struct JobFlags {
+    #[command(flatten)]
+    selection: SelectionFlags,
+    /// Write. Without it, only show the plan.
+    #[arg(long)]
+    pub apply: bool,
+    /// Write although Kubernetes would delete these or other objects, kube-apiserver may not read a value, or
+    /// that cannot be checked.
+    #[arg(long)]
+    force: bool,
+}
 
 /// What the flags that both commands have ask for.
 pub(super) struct Job {
@@ -51,30 +56,16 @@ pub(super) struct Plan<'a> {
 }
 
 impl Job {
-    /// Reads the flags. `select` reads those that select keys, and `skip` names the opposite of `--replace`.
+    /// `select` reads the flags that select keys.
     pub(super) fn of(
-        arguments: &Arguments,
+        flags: &JobFlags,
         origin: Origin,
-        select: fn(&Arguments, &Root) -> Result<Selection, CommandError>,
-        skip: &str,
+        select: fn(&SelectionFlags, &Root) -> Result<Selection, CommandError>,
+        on_conflict: Action,
     ) -> Result<Self, CommandError> {
-        let on_conflict = match (arguments.is_set("replace")?, arguments.is_set(skip)?) {
-            (true, true) => {
-                return Err(CommandError::Syntax(format!("--replace and --{skip} exclude each other")));
-            }
-            (true, false) => Action::Replace,
-            (false, true) => Action::Skip,
-            (false, false) => Action::Conflict,
-        };
-        let root = Root::of(arguments)?;
-        Ok(Self {
-            origin,
-            selection: select(arguments, &root)?,
-            root,
-            on_conflict,
-            should_write: arguments.is_set("apply")?,
-            is_forced: arguments.is_set("force")?,
-        })
+        let root = Root::of(&flags.selection.root);
+        let selection = select(&flags.selection, &root)?;
+        Ok(Self { origin, selection, root, on_conflict, should_write: flags.apply, is_forced: flags.force })
     }
 
     /// Prints the findings of `plan`, and writes it if the flags say so and nothing forbids it. Returns the
@@ -156,6 +147,16 @@ impl Job {
             deleted::check(steps, &mut outlook, findings);
         }
         Ok(())
+    }
+}
+
+/// Returns the action for a conflict. `skip_flag` names the opposite of `--replace`.
+pub(super) fn on_conflict(replaces: bool, skips: bool, skip_flag: &str) -> Result<Action, CommandError> {
+    match (replaces, skips) {
+        (true, true) => Err(CommandError::Syntax(format!("--replace and {skip_flag} exclude each other"))),
+        (true, false) => Ok(Action::Replace),
+        (false, true) => Ok(Action::Skip),
+        (false, false) => Ok(Action::Conflict),
     }
 }
 

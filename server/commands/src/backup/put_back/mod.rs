@@ -37,5 +37,3 @@ pub(crate) mod undo;
 
 pub(crate) use self::cluster::Cluster;
 pub(crate) use self::findings::Origin;
-pub(crate) use self::job::WRITE_FLAGS;
-pub(crate) use self::selection::KEY_FLAGS;

@@ -2,35 +2,41 @@
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_shared::base::key_text::escape;
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
-use super::job::{Job, Plan, unprintable};
+use super::job::{Job, JobFlags, Plan, on_conflict, unprintable};
 use super::plan::{self, Action, Step, count, scratch_failed};
 use super::selection::Selection;
 use crate::backup::kubernetes::value::Phase;
-use crate::common::arguments::Arguments;
 use crate::common::blocking::Blocking;
-use crate::common::flag::Flag;
 use crate::common::output::CommandError;
 use crate::common::progress;
 
-/// The flags that say what to do with a key that has another value.
-#[rustfmt::skip]
-pub(crate) const FLAGS: &[Flag] = &[
-    Flag::switch("skip-existing", "false", "Leave keys that exist with other values as they are."),
-    Flag::switch("replace", "false", "Overwrite those keys."),
-];
+/// The flags of `put-back` that do not depend on the kind of backup.
+#[derive(Args)]
+pub(crate) struct PutBackFlags {
+    #[command(flatten)]
+    job: JobFlags,
+    /// Leave keys that exist with other values as they are.
+    #[arg(long)]
+    skip_existing: bool,
+    /// Overwrite those keys.
+    #[arg(long)]
+    replace: bool,
+}
 
 /// What the flags of `put-back` ask for.
 pub(crate) struct PutBack(Job);
 
 impl PutBack {
-    pub(crate) fn of(arguments: &Arguments, origin: Origin) -> Result<Self, CommandError> {
-        Job::of(arguments, origin, Selection::of, "skip-existing").map(Self)
+    pub(crate) fn of(flags: &PutBackFlags, origin: Origin) -> Result<Self, CommandError> {
+        let on_conflict = on_conflict(flags.replace, flags.skip_existing, "--skip-existing")?;
+        Job::of(&flags.job, origin, Selection::of, on_conflict).map(Self)
     }
 
     /// Returns the filter for the keys that [`Self::run`] needs.

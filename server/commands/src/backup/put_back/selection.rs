@@ -3,28 +3,37 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kelson_shared::base::key_text::{escape, unescape};
+use clap::Args;
+use kelson_shared::base::key_text::escape;
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 
 use super::findings::abridged;
 use super::plan::scratch_failed;
 use super::provenance::identity_key;
-use crate::backup::kubernetes::keys::{ETCD_PREFIX, Root, is_label};
+use crate::backup::kubernetes::keys::{EtcdPrefix, Root, is_label};
 use crate::backup::kubernetes::value::Form;
-use crate::common::arguments::{Arguments, invalid};
-use crate::common::flag::{Flag, PREFIX};
 use crate::common::output::CommandError;
+use crate::common::values::{self, KeyBytes, invalid};
 
 /// The flags that select keys.
-#[rustfmt::skip]
-pub(crate) const KEY_FLAGS: &[Flag] = &[
-    Flag::value("exact", "", r"Select this key alone. It may be repeated. \xNN stands for any byte, and \\ for a backslash."),
-    PREFIX.help("Select all keys with this prefix instead, which is written like a key."),
-    Flag::value("namespace", "", "Select this Kubernetes namespace and its objects instead."),
-    Flag::value("crd", "", "Select the CustomResourceDefinition named PLURAL.GROUP and its objects instead. It may be repeated."),
-    ETCD_PREFIX,
-];
+#[derive(Args)]
+pub(super) struct SelectionFlags {
+    /// Select this key alone. It may be repeated. \xNN stands for any byte, and \\ for a backslash.
+    #[arg(long, value_name = "KEY", value_parser = exact_key)]
+    exact: Vec<KeyBytes>,
+    /// Select all keys with this prefix instead, which is written like a key.
+    #[arg(long, value_parser = values::key)]
+    prefix: Vec<KeyBytes>,
+    /// Select this Kubernetes namespace and its objects instead.
+    #[arg(long, value_name = "NAME", value_parser = namespace)]
+    namespace: Vec<String>,
+    /// Select the CustomResourceDefinition named PLURAL.GROUP and its objects instead. It may be repeated.
+    #[arg(long, value_name = "NAME")]
+    crd: Vec<String>,
+    #[command(flatten)]
+    pub root: EtcdPrefix,
+}
 
 /// Some keys of a snapshot or an archive.
 #[derive(Clone)]
@@ -49,26 +58,24 @@ pub(super) struct Definition {
 }
 
 impl Selection {
-    pub(super) fn of(arguments: &Arguments, root: &Root) -> Result<Self, CommandError> {
-        // The last value would win, and the user would take the others for restored.
-        if let Some(flag) = ["namespace", "prefix"].iter().find(|flag| arguments.all_given(flag).len() > 1) {
-            return Err(CommandError::Syntax(format!(
-                "--{flag} cannot be repeated; run the command once for each"
-            )));
-        }
-        let namespace = arguments.typed("namespace", |name| match is_label(name) {
-            true => Ok(Self::Namespace { name: name.to_owned(), key: root.namespace_key(name.as_bytes()) }),
-            false => Err("it is not the name of a namespace".to_owned()),
-        })?;
-        let keys = arguments.all_given("exact").into_iter().map(exact_key);
-        let keys = keys.collect::<Result<BTreeSet<_>, _>>()?;
-        let definitions = arguments.all_given("crd").into_iter().map(|name| Definition::named(name, root));
-        let definitions = definitions.collect::<Result<Vec<_>, _>>()?;
-        match (arguments.key("prefix")?, namespace, keys.is_empty(), definitions.is_empty()) {
-            (Some(prefix), None, true, true) if !prefix.is_empty() => Ok(Self::Prefix(prefix)),
-            (None, Some(namespace), true, true) => Ok(namespace),
-            (None, None, false, true) => Ok(Self::Exact(keys)),
-            (None, None, true, false) => Ok(Self::Definitions(definitions)),
+    pub(super) fn of(flags: &SelectionFlags, root: &Root) -> Result<Self, CommandError> {
+        // If the last value won, the user would take the others for restored.
+        let repeated = |flag| {
+            Err(CommandError::Syntax(format!("{flag} cannot be repeated; run the command once for each")))
+        };
+        match (&flags.prefix[..], &flags.namespace[..], &flags.exact[..], &flags.crd[..]) {
+            (_, [_, _, ..], ..) => repeated("--namespace"),
+            ([_, _, ..], ..) => repeated("--prefix"),
+            ([prefix], [], [], []) if !prefix.is_empty() => Ok(Self::Prefix(prefix.clone())),
+            ([], [name], [], []) => {
+                Ok(Self::Namespace { name: name.clone(), key: root.namespace_key(name.as_bytes()) })
+            }
+            ([], [], keys @ [_, ..], []) => Ok(Self::Exact(keys.iter().cloned().collect())),
+            ([], [], [], names @ [_, ..]) => names
+                .iter()
+                .map(|name| Definition::named(name, root))
+                .collect::<Result<_, _>>()
+                .map(Self::Definitions),
             _ => Err(CommandError::syntax(
                 "give exactly one of --exact, --namespace, --crd, and a --prefix that is not empty",
             )),
@@ -76,10 +83,10 @@ impl Selection {
     }
 
     /// As [`Selection::of`], but selects all keys if none of the flags is given.
-    pub(super) fn or_all(arguments: &Arguments, root: &Root) -> Result<Self, CommandError> {
-        match ["exact", "prefix", "namespace", "crd"].iter().any(|flag| arguments.is_given(flag)) {
-            true => Self::of(arguments, root),
-            false => Ok(Self::Prefix(Vec::new())),
+    pub(super) fn or_all(flags: &SelectionFlags, root: &Root) -> Result<Self, CommandError> {
+        match (&flags.prefix[..], &flags.namespace[..], &flags.exact[..], &flags.crd[..]) {
+            ([], [], [], []) => Ok(Self::Prefix(Vec::new())),
+            _ => Self::of(flags, root),
         }
     }
 
@@ -199,7 +206,7 @@ impl Definition {
         // Kubernetes requires a dot in the group of a CRD.
         let is_valid = |(_, group): &(&str, &str)| group.contains('.') && name.split('.').all(is_label);
         let Some((plural, group)) = name.split_once('.').filter(is_valid) else {
-            return Err(invalid("crd", name, "expected PLURAL.GROUP, such as widgets.example.com"));
+            return Err(invalid("--crd", name, "expected PLURAL.GROUP, such as widgets.example.com"));
         };
         Ok(Self {
             name: name.to_owned(),
@@ -209,10 +216,10 @@ impl Definition {
     }
 }
 
-fn exact_key(text: &str) -> Result<Vec<u8>, CommandError> {
-    match unescape(text) {
-        Some(key) if key.is_empty() => Err(invalid("exact", text, "a key cannot be empty")),
-        Some(key) => Ok(key),
-        None => Err(invalid("exact", text, r"a backslash must begin \\ or \xNN")),
-    }
+fn exact_key(text: &str) -> Result<KeyBytes, &'static str> {
+    if text.is_empty() { Err("a key cannot be empty") } else { values::key(text) }
+}
+
+fn namespace(name: &str) -> Result<String, &'static str> {
+    is_label(name).then(|| name.to_owned()).ok_or("it is not the name of a namespace")
 }

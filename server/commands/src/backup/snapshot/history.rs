@@ -2,52 +2,53 @@
 //! `restore`.
 
 use std::io::Write;
+use std::path::PathBuf;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use clap::Args;
+use kelson_shared::config::flags::quantity;
 use serde_json::json;
 
-use super::input::{self, Input};
-use crate::backup::diff::{self, VALUES};
-use crate::backup::kubernetes::deletions::{DELETIONS, Deletions};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
+use super::input::{Input, InputFlags};
+use crate::backup::diff;
+use crate::backup::history_flags::HistoryFlags;
+use crate::backup::kubernetes::deletions::Deletions;
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
+use crate::common::values::Format;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "snapshot history",
-    synopsis: "FILE [flags]",
-    summary: "List the changes in a snapshot.",
-    about: "List the changes after the snapshot's compact revision, oldest first: revision, CREATE, UPDATE or DELETE, and \
-            key. `snapshot undo` takes changes back in a running cluster, and `restore --to-revision` discards \
-            all changes after a revision.\n\
-            Compressed or piped input is unpacked in $TMPDIR.",
-    takes: Takes::Operands(&["file"]),
-    flags: &[&[
-        PREFIX,
-        DELETIONS,
-        VALUES,
-        Flag::value("from-revision", "0", "First revision to list."),
-        Flag::value("to-revision", "", "Last revision to list."),
-        WRITE_OUT.help("Output format: simple, or json for one object per line with key and value in base64."),
-    ], input::FLAGS, KEYS],
-    run,
-};
+/// List the changes after the snapshot's compact revision, oldest first: revision, CREATE, UPDATE or DELETE,
+/// and key.
+///
+/// `snapshot undo` takes changes back in a running cluster, and `restore --to-revision` discards all changes
+/// after a revision.
+///
+/// Compressed or piped input is unpacked in $TMPDIR.
+#[derive(Args)]
+pub struct ListHistory {
+    file: PathBuf,
+    #[command(flatten)]
+    history: HistoryFlags,
+    /// First revision to list.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = quantity::unsigned)]
+    from_revision: u64,
+    /// Last revision to list.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    to_revision: Option<u64>,
+    #[command(flatten)]
+    input: InputFlags,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let format = arguments.choice("write-out", &["simple", "json"])?;
-    let prefix = arguments.key("prefix")?.unwrap_or_default();
-    let from = arguments.number("from-revision")?;
-    let to = arguments.number("to-revision")?;
-    let shows_values = arguments.is_set("values")?;
-    let mut deletions = arguments.is_set("deletions")?.then(Deletions::default);
-    let database = Input::open_verified(arguments)?;
+pub(super) fn run(arguments: &ListHistory, output: &mut dyn Write) -> Result<(), CommandError> {
+    let flags = &arguments.history;
+    let prefix = flags.prefix.as_deref().unwrap_or_default();
+    let mut deletions = flags.deletions.then(Deletions::default);
+    let database = Input::open_verified(&arguments.file, &arguments.input)?;
     // The state before a change at or below this revision is gone.
     let oldest_revision = database.header().compacted.unwrap_or(0).max(1);
-    let revisions = from.unwrap_or(0).max(oldest_revision + 1)..=to.unwrap_or(u64::MAX);
+    let revisions =
+        arguments.from_revision.max(oldest_revision + 1)..=arguments.to_revision.unwrap_or(u64::MAX);
     let mut changes = database.changes();
     let mut listed_count = 0_u64;
     let mut bar = progress::bar_beside_output("reading", database.bytes());
@@ -56,7 +57,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         let revision = change.revision.main;
         let kv = change.kv();
         let is_selected =
-            kv.key.starts_with(&prefix) && deletions.as_mut().is_none_or(|deletions| deletions.observe(&kv));
+            kv.key.starts_with(prefix) && deletions.as_mut().is_none_or(|deletions| deletions.observe(&kv));
         if !is_selected || !revisions.contains(&revision) {
             continue;
         }
@@ -65,7 +66,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             1 => "CREATE",
             _ => "UPDATE",
         };
-        if format == "json" {
+        if flags.write_out == Format::Json {
             let key = BASE64_STANDARD.encode(kv.key);
             let value = BASE64_STANDARD.encode(kv.value);
             let (version, lease) = (kv.version, kv.lease);
@@ -76,7 +77,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         } else {
             // Escaped, so that no key can forge a line or control the terminal.
             writeln!(output, "{revision}\t{kind}\t{}", kv.key.escape_ascii())?;
-            if shows_values && kv.version != 0 {
+            if flags.values && kv.version != 0 {
                 write!(output, "{}", diff::render(None, Some(kv.value)))?;
             }
         }

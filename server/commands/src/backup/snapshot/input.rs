@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Args;
 use kelson_shared::config::flags::quantity;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::{Database, ExportError};
@@ -12,23 +13,36 @@ use parking_lot::Mutex;
 
 use super::rescue::{Rescue, refuse_wal_dir};
 use super::unpack::{Format, Unpacker};
-use crate::common::arguments::{Arguments, environment};
-use crate::common::flag::{Flag, IDENTITY, KEYS};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
+use crate::common::secrets::{Identity, Keys};
 
-/// The flags that say how to read the snapshot.
-#[rustfmt::skip]
-pub const FLAGS: &[Flag] = &[
-    Flag::value("from-wal-dir", "", "WAL directory of FILE, if that is a data directory with a separate one."),
-    Flag::value("max-unpacked-bytes", "", "Limit for compressed or piped input; by default half of the free space, and at most 64 GiB."),
-    IDENTITY,
-];
+/// The flags that say how to read a snapshot.
+#[derive(Args, Default)]
+pub(crate) struct InputFlags {
+    /// WAL directory of FILE, if that is a data directory with a separate one.
+    #[arg(long, value_name = "PATH")]
+    pub from_wal_dir: Option<PathBuf>,
+    /// Limit for compressed or piped input; by default half of the free space, and at most 64 GiB.
+    #[arg(long, value_name = "SIZE", value_parser = quantity::size)]
+    pub max_unpacked_bytes: Option<u64>,
+    #[command(flatten)]
+    pub identity: Identity,
+    #[command(flatten)]
+    pub keys: Keys,
+}
 
-/// The flag of [`Input::open_complete`].
-#[rustfmt::skip]
-pub(super) const SKIP_HASH_CHECK: Flag = Flag::switch("skip-hash-check", "false",
-    "Accept a file without a SHA-256 digest, such as a copy of etcd's member/snap/db. A digest that exists is still verified.");
+/// A snapshot of which a command needs every key, so that a truncated file must be refused.
+#[derive(Args)]
+pub(super) struct CompleteInput {
+    pub file: PathBuf,
+    /// Accept a file without a SHA-256 digest, such as a copy of etcd's member/snap/db. A digest that exists
+    /// is still verified.
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    flags: InputFlags,
+}
 
 const NO_DIGEST: &str = "warning: the file has no SHA-256 digest, so corrupt values cannot be detected\n";
 
@@ -48,27 +62,28 @@ impl From<Database> for Input {
 }
 
 impl Input {
-    /// Opens the file, stream or data directory that `arguments` names. All but a plain snapshot file is
+    /// Opens the file, stream or data directory at `path`. All but a plain snapshot file is
     /// first written to a temporary file in `scratch`, encrypted if the caller `encrypts`.
-    pub(crate) fn open(arguments: &Arguments, scratch: &Path, encrypts: bool) -> Result<Self, CommandError> {
-        let path: &Path = &arguments.file();
-        let wal_dir = arguments.path("from-wal-dir");
+    pub(crate) fn open(
+        path: &Path,
+        flags: &InputFlags,
+        scratch: &Path,
+        encrypts: bool,
+    ) -> Result<Self, CommandError> {
+        let wal_dir = flags.from_wal_dir.as_deref();
         let is_stdin = path == Path::new("-");
         let name = if is_stdin { Path::new("standard input") } else { path };
         let unpacker = Unpacker {
             name,
             scratch,
             encrypts,
-            bytes_max: arguments.typed("max-unpacked-bytes", quantity::size)?,
-            identities: arguments.identities()?,
+            bytes_max: flags.max_unpacked_bytes,
+            identities: flags.identity.load()?,
         };
         if !is_stdin && path.is_dir() {
-            return Self::export(
-                &Rescue::open(path, wal_dir.as_deref(), arguments.keys_for_reading()?)?,
-                &unpacker,
-            );
+            return Self::export(&Rescue::open(path, wal_dir, flags.keys.load_for_reading()?)?, &unpacker);
         }
-        refuse_wal_dir(name, wal_dir.as_deref())?;
+        refuse_wal_dir(name, wal_dir)?;
         let file = if is_stdin {
             io::stdin().as_fd().try_clone_to_owned().map(File::from)
         } else {
@@ -82,7 +97,7 @@ impl Input {
         let disk = file.into_disk(name)?;
         if format == Format::Checkpoint {
             return Self::export(
-                &Rescue::of_database(disk, name, None, arguments.keys_for_reading()?)?,
+                &Rescue::of_database(disk, name, None, flags.keys.load_for_reading()?)?,
                 &unpacker,
             );
         }
@@ -91,8 +106,8 @@ impl Input {
 
     /// As [`Input::open`] with the temporary directory of the environment, and verifies the digest if there
     /// is one. Warnings go to standard error.
-    pub fn open_verified(arguments: &Arguments) -> Result<Database, CommandError> {
-        let Self { database, .. } = Self::open_with_warnings(arguments)?;
+    pub(super) fn open_verified(path: &Path, flags: &InputFlags) -> Result<Database, CommandError> {
+        let Self { database, .. } = Self::open_with_warnings(path, flags)?;
         if database.has_digest() {
             database.verify_digest(&mut progress::bar("verifying", database.bytes()))?;
         }
@@ -102,14 +117,12 @@ impl Input {
     /// As [`Input::open_verified`] for the snapshot at `path`, with the keys that the process's variables
     /// name.
     pub fn open_verified_at(path: &Path) -> Result<Database, CommandError> {
-        let words = ["--".to_owned(), path.display().to_string()];
-        let arguments = Arguments::parse([FLAGS, KEYS].concat(), &words, &environment());
-        Self::open_verified(&arguments.expect("the words have no flag"))
+        Self::open_verified(path, &InputFlags::default())
     }
 
     /// As [`Input::open`] with the temporary directory of the environment. Warnings go to standard error.
-    pub(super) fn open_with_warnings(arguments: &Arguments) -> Result<Self, CommandError> {
-        let input = Self::open(arguments, &std::env::temp_dir(), true)?;
+    pub(super) fn open_with_warnings(path: &Path, flags: &InputFlags) -> Result<Self, CommandError> {
+        let input = Self::open(path, flags, &std::env::temp_dir(), true)?;
         say(input.rescue_report.as_deref().unwrap_or_default());
         if !input.database.has_digest() {
             say(NO_DIGEST);
@@ -118,14 +131,14 @@ impl Input {
     }
 
     /// As [`Input::open`] with the temporary directory of the environment. It refuses a file without a
-    /// digest, unless [`SKIP_HASH_CHECK`] is set. Warnings go to standard error.
-    pub(super) fn open_complete(arguments: &Arguments) -> Result<Self, CommandError> {
-        let requires_digest = !arguments.is_set("skip-hash-check")?;
-        let input = Self::open(arguments, &std::env::temp_dir(), true)?;
+    /// digest, unless `--skip-hash-check` is set. Warnings go to standard error.
+    pub(super) fn open_complete(arguments: &CompleteInput) -> Result<Self, CommandError> {
+        let CompleteInput { file: path, skip_hash_check, flags } = arguments;
+        let input = Self::open(path, flags, &std::env::temp_dir(), true)?;
         say(input.rescue_report.as_deref().unwrap_or_default());
         match input.database.has_digest() {
             true => {}
-            false if requires_digest => return Err(missing_digest(arguments)),
+            false if !skip_hash_check => return Err(missing_digest(path)),
             false => say(NO_DIGEST),
         }
         Ok(input)
@@ -180,9 +193,9 @@ impl Input {
 }
 
 /// Returns the error for a file that has no digest.
-pub(super) fn missing_digest(arguments: &Arguments) -> CommandError {
+pub(super) fn missing_digest(path: &Path) -> CommandError {
     CommandError::Failed(format!(
         "{} has no SHA-256 digest: it is truncated, or is a copy of etcd's member/snap/db, which needs --skip-hash-check",
-        arguments.file().display()
+        path.display()
     ))
 }

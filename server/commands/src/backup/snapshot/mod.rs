@@ -17,24 +17,38 @@ mod undo;
 mod unpack;
 pub mod users;
 
-pub use self::restore::read_users;
-use crate::common::command::{Command, Takes};
+use std::io::Write;
 
-pub const GROUP: Command = Command {
-    name: "snapshot",
-    synopsis: "COMMAND FILE [flags]",
-    summary: "Fetch, inspect or restore a snapshot, or put keys from it back.",
-    about: "A snapshot is in etcd's format. A FILE that is read may be compressed with gzip, zstd or zip, or be - for \
-            standard input. It may also be the data directory of a stopped member, or a copy of its member/snap/db.",
-    takes: Takes::Subcommand(&[
-        save::COMMAND,
-        status::COMMAND,
-        restore::COMMAND,
-        history::COMMAND,
-        undo::COMMAND,
-        put_back::COMMAND,
-        inspect::COMMAND,
-        export::COMMAND,
-    ]),
-    ..Command::GROUP
-};
+use clap::Subcommand;
+
+pub use self::restore::read_users;
+use crate::common::output::CommandError;
+
+/// Fetch, inspect or restore a snapshot, or put keys from it back.
+///
+/// A snapshot is in etcd's format. A FILE that is read may be compressed with gzip, zstd or zip, or be - for
+/// standard input. It may also be the data directory of a stopped member, or a copy of its member/snap/db.
+#[derive(Subcommand)]
+pub enum Command {
+    Save(save::Save),
+    Status(status::ShowStatus),
+    Restore(restore::RestoreFlags),
+    History(history::ListHistory),
+    Undo(undo::UndoChanges),
+    PutBack(put_back::PutKeysBack),
+    Inspect(inspect::Inspect),
+    Export(export::Export),
+}
+
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::Save(arguments) => save::run(arguments, output),
+        Command::Status(arguments) => status::run(arguments, output),
+        Command::Restore(arguments) => restore::run(arguments, output),
+        Command::History(arguments) => history::run(arguments, output),
+        Command::Undo(arguments) => undo::run(arguments, output),
+        Command::PutBack(arguments) => put_back::run(arguments, output),
+        Command::Inspect(arguments) => inspect::run(arguments, output),
+        Command::Export(arguments) => export::run(arguments, output),
+    }
+}

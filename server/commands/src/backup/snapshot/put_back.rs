@@ -3,43 +3,46 @@
 use std::io::Write;
 use std::path::Path;
 
+use clap::Args;
 use kelson_shared::base::key_text::printable;
+use kelson_shared::config::flags::quantity;
 use kelson_storage::etcd::{Database, KeyFilter, Merge, MergeError};
 
-use super::input::{self, Input};
-use crate::backup::put_back::moment::{self, PutBack};
-use crate::backup::put_back::{KEY_FLAGS, Origin, WRITE_FLAGS};
-use crate::common::arguments::Arguments;
+use super::input::{CompleteInput, Input};
+use crate::backup::put_back::Origin;
+use crate::backup::put_back::moment::{PutBack, PutBackFlags};
 use crate::common::blocking::Blocking;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::{Flag, KEYS};
+use crate::common::connection::Connection;
 use crate::common::output::CommandError;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "snapshot put-back",
-    synopsis: "FILE (--exact KEY | --prefix P | --namespace N | --crd NAME) [flags]",
-    summary: "Restore a key, a prefix, a namespace or a CRD into a running cluster.",
-    about: "Restore keys from a snapshot into a running cluster of Kelson or etcd, through the first endpoint that knows a \
-            leader. No other key is changed, none is deleted, and keys with a lease are skipped. It is safe to repeat. For \
-            Kubernetes, stop kube-controller-manager and all operators first. The command refuses a write that would make \
-            Kubernetes delete an object in use.\n\
-            The selected values are kept in $TMPDIR, and compressed or piped input is unpacked there.",
-    takes: Takes::Operands(&["file"]),
-    flags: &[KEY_FLAGS, moment::FLAGS, WRITE_FLAGS, &[
-        Flag::value("revision", "", "Take the keys as of this revision; by default as of the snapshot's newest."),
-        input::SKIP_HASH_CHECK,
-    ], input::FLAGS, KEYS, connection::FLAGS],
-    run,
-};
+/// Restore keys from a snapshot into a running cluster of Kelson or etcd, through the first endpoint that
+/// knows a leader.
+///
+/// No other key is changed, none is deleted, and keys with a lease are skipped. It is safe to repeat. For
+/// Kubernetes, stop kube-controller-manager and all operators first. The command refuses a write that would
+/// make Kubernetes delete an object in use.
+///
+/// The selected values are kept in $TMPDIR, and compressed or piped input is unpacked there.
+#[derive(Args)]
+#[command(override_usage = "kelson snapshot put-back FILE \
+    (--exact KEY | --prefix P | --namespace N | --crd NAME) [flags]")]
+pub struct PutKeysBack {
+    /// Take the keys as of this revision; by default as of the snapshot's newest.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    revision: Option<u64>,
+    #[command(flatten)]
+    put_back: PutBackFlags,
+    #[command(flatten)]
+    input: CompleteInput,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let revision = arguments.number("revision")?;
-    let put_back = PutBack::of(arguments, Origin::Snapshot)?;
-    let (input, client) = connect(arguments)?;
+pub(super) fn run(arguments: &PutKeysBack, output: &mut dyn Write) -> Result<(), CommandError> {
+    let put_back = PutBack::of(&arguments.put_back, Origin::Snapshot)?;
+    let (input, client) = connect(&arguments.input, &arguments.connection)?;
     let merge = input.read_verified(|database, progress| {
-        let revision = match revision {
+        let revision = match arguments.revision {
             Some(revision) => revision,
             None => {
                 let (newest_revision, _) = database.newest()?;
@@ -48,26 +51,29 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         };
         merge(database, revision, put_back.filter(), progress)
     })?;
-    let moment = format!("revision {} of {}", merge.revision(), name_of(arguments));
+    let moment = format!("revision {} of {}", merge.revision(), name_of(&arguments.input.file));
     put_back.run(&merge, &moment, client, output)
 }
 
 /// Opens the snapshot, and connects to the cluster.
-pub(super) fn connect(arguments: &Arguments) -> Result<(Input, Blocking), CommandError> {
-    if arguments.file() == Path::new("-") && connection::reads_password(arguments) {
+pub(super) fn connect(
+    snapshot: &CompleteInput,
+    connection: &Connection,
+) -> Result<(Input, Blocking), CommandError> {
+    if snapshot.file == Path::new("-") && connection.reads_password() {
         return Err(CommandError::syntax(
             "standard input cannot hold both the snapshot and the password; set ETCDCTL_PASSWORD",
         ));
     }
-    let access = connection::access(arguments)?;
-    let input = Input::open_complete(arguments)?;
+    let access = connection.access()?;
+    let input = Input::open_complete(snapshot)?;
     // Before the long read, so that a wrong endpoint shows immediately.
     Ok((input, Blocking::connect(&access)?))
 }
 
 /// Returns the name of the snapshot in messages.
-pub(super) fn name_of(arguments: &Arguments) -> String {
-    match arguments.file() {
+pub(super) fn name_of(file: &Path) -> String {
+    match file {
         file if file == Path::new("-") => "standard input".to_owned(),
         file => printable(&file.to_string_lossy()),
     }

@@ -22,16 +22,11 @@ use kelson_storage::etcd::{DIGEST_BYTES, Export, ExportError};
 use kelson_storage::revision::LogPosition;
 
 use super::users::PresentUsers;
-use crate::common::flag::Flag;
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
 
 /// Size of the writes of a snapshot, in bytes.
 const BUFFER_BYTES: usize = 512 * 1024;
-
-#[rustfmt::skip]
-pub(super) const ALLOW_STALE: Flag = Flag::switch("allow-stale", "false",
-    "Accept a data directory whose WAL is missing or corrupt. It may lack acknowledged writes.");
 
 /// A state that can be written as a snapshot.
 pub(super) struct Rescue {
@@ -140,7 +135,7 @@ impl Rescue {
         members.find(|member| Some(member.id) == own_id).unwrap_or_default().peer_urls
     }
 
-    /// Returns the refusal of a state whose log is missing or corrupt, which [`ALLOW_STALE`] overrides.
+    /// Returns the refusal of a state whose log is missing or corrupt, which `--allow-stale` overrides.
     pub(crate) fn staleness(&self) -> Option<String> {
         let loss = self.rescued.loss.as_ref().filter(|_| self.expects_log)?;
         Some(format!(

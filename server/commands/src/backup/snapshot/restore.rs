@@ -1,7 +1,10 @@
 //! `kelson snapshot restore`: creates a member's data directory from a snapshot.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 
+use clap::Args;
+use kelson_archive::route::Target;
 use kelson_migration::restore::Restore;
 use kelson_shared::config::bootstrap::Bootstrap;
 use kelson_shared::config::{Config, Ending};
@@ -10,131 +13,154 @@ use kelson_storage::encoding::Encoding;
 use kelson_storage::etcd::{Imported, ROLLED_BACK_LEASE_TTL_SECONDS, Rewrite};
 use kelson_storage::revision::LONG_REVISION;
 
-use super::input::{self, Input};
+use super::input::{self, Input, InputFlags};
 use super::replaced::{Replaced, refuse_encrypted};
-use super::rescue::ALLOW_STALE;
-use super::revision::RevisionFlags;
+use super::revision::{NewRevision, RevisionFlags};
 use super::users::{OLD_PASSWORDS_WARNING, PresentUsers, Rules};
-use crate::backup::archive::source;
-use crate::common::arguments::{Arguments, environment};
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, KEYS, WRITE_OUT};
+use crate::backup::archive::source::{self, Archive};
 use crate::common::output::CommandError;
 use crate::common::progress;
+use crate::common::secrets::Keys;
+use crate::common::syntax::{ignored, parse_args};
+use crate::common::values::nonempty;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "snapshot restore",
-    synopsis: "FILE [flags]",
-    summary: "Create a member's data directory from a snapshot.",
-    about: "Create the data directory of one member of a new cluster from a snapshot of Kelson or of etcd 3.4 to 3.7. \
-            Run it for each member with the same file, cluster flags and revision flags.\n\
-            The cluster starts above every revision that clients can have seen, and is compacted there, so that they \
-            list again. A single member takes that revision from the clock; several members need --new-revision.\n\
-            FILE may be compressed with gzip, zstd or zip, or be - for standard input; it is then unpacked in \
-            --data-dir. It may also be the data directory of a stopped member, or a copy of its member/snap/db.\n\
-            With --at, FILE is the URL of an archive, and the new cluster has one member. $TMPDIR then needs room for 3 \
-            times the database, plus 64 MiB.\n\
-            The first encryption key encrypts the new directory, and all of them can decrypt FILE. With a key, no plaintext is \
-            written to the disk.\n\
-         FILE may be encrypted with age, like a scheduled backup or a base of the archive. A zip file must \
-         contain exactly one file, as the backups of k3s do.\n\
-         It is safe to interrupt or repeat the command, because a member refuses to start on an unfinished \
-         restore. With --to-revision, a lease that ended after that revision comes back with a TTL of 60 \
-         s.",
-    takes: Takes::Operands(&["file"]),
-    flags: &[&[
-        Flag::value("data-dir", "", "Directory to create; it may exist if it is empty. Empty: '<name>.etcd'."),
-        Flag::switch("replace", "false", "Set the files of a stopped member aside, as member.replaced. The new revision must \
-            be above that member's."),
-        Flag::value("wal-dir", "", "Separate directory for the write-ahead log; required if the member runs with one."),
-        Flag::value("name", "default", "Name of this member."),
-        Flag::value("initial-cluster", "", "All members, as name=peer-URL,...; empty: this member alone."),
-        Flag::value("initial-cluster-token", "etcd-cluster", "Makes the member and cluster ids differ from those of other clusters."),
-        Flag::value("initial-advertise-peer-urls", "http://localhost:2380", "Peer URLs of this member."),
-        Flag::switch("skip-hash-check", "false", "Do not verify the SHA-256 digest. A copy of etcd's member/snap/db has none."),
-        // The formula is that of `clock_revision`: 100,000 revisions per second since the start
-        // of 2026.
-        Flag::value("new-revision", "", "Start at this revision and compact there, so that clients list again. Compute it \
-            once for all members: $(( ($(date +%s) - 1767225600) * 100000 ))."),
-        Flag::value("bump-revision", "", "Raise the revision by this much instead, as etcdutl does. Needs --mark-compacted."),
-        Flag::switch("mark-compacted", "false", "Compact at the raised revision."),
-        Flag::value("to-revision", "", "Drop all changes after this revision. Always raises the revision and compacts."),
-        Flag::switch("keep-revision", "false", "Keep the snapshot's revision and history, as etcdutl does. Safe only if no \
-            client has seen a change that the snapshot lacks."),
-        ALLOW_STALE,
-        Flag::value("at", "", "Restore this moment of an archive: a time, or `latest`."),
-        Flag::value("timeline", "", "With --at, the beginning of a timeline's id; required if several have that moment."),
-        Flag::switch("compression", "true", "Compress the rows."),
-        // For scripts that were written for etcdutl.
-        Flag::ignored_value("initial-memory-map-size"),
-        WRITE_OUT.ignored(),
-    ], WEAKER_AUTH, input::FLAGS, KEYS],
-    run,
-};
-
-/// `kelson cluster restore` has its own check, and sets the variable.
-#[rustfmt::skip]
-const WEAKER_AUTH: &[Flag] = &Flag::with_variables("KELSON_", [
-    Flag::switch("allow-weaker-auth", "false", "Replace a member even if that turns auth off, or brings back a user, a permission or a \
-        password that the member no longer has."),
-]);
+/// Create the data directory of one member of a new cluster.
+///
+/// FILE is a snapshot of Kelson or of etcd 3.4 to 3.7. Run the command for each member with the same file,
+/// cluster flags and revision flags.
+///
+/// The cluster starts above every revision that clients can have seen, and is compacted there, so that they
+/// list again. A single member takes that revision from the clock; several members need --new-revision.
+///
+/// FILE may be compressed with gzip, zstd or zip, or be - for standard input; it is then unpacked in
+/// --data-dir. It may also be the data directory of a stopped member, or a copy of its member/snap/db.
+///
+/// With --at, FILE is the URL of an archive, and the new cluster has one member. $TMPDIR then needs room for
+/// 3 times the database, plus 64 MiB.
+///
+/// The first encryption key encrypts the new directory, and all of them can decrypt FILE. With a key, no
+/// plaintext is written to the disk.
+///
+/// FILE may be encrypted with age, like a scheduled backup or a base of the archive. A zip file must contain
+/// exactly one file, as the backups of k3s do.
+///
+/// It is safe to interrupt or repeat the command, because a member refuses to start on an unfinished restore.
+/// With --to-revision, a lease that ended after that revision comes back with a TTL of 60 s.
+#[derive(Args)]
+// These flags are for scripts that were written for etcdutl.
+#[command(args = [ignored("initial-memory-map-size"), ignored("write-out").short('w')])]
+pub struct RestoreFlags {
+    file: PathBuf,
+    #[command(flatten)]
+    member: MemberFlags,
+    /// Set the files of a stopped member aside, as member.replaced. The new revision must be above that
+    /// member's.
+    #[arg(long)]
+    replace: bool,
+    /// Do not verify the SHA-256 digest. A copy of etcd's member/snap/db has none.
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    revision: RevisionFlags,
+    /// Accept a data directory whose WAL is missing or corrupt. It may lack acknowledged writes.
+    #[arg(long)]
+    allow_stale: bool,
+    /// Restore this moment of an archive: a time, or `latest`.
+    #[arg(long, value_name = "TIME", value_parser = source::moment)]
+    at: Option<Target>,
+    /// With --at, the beginning of a timeline's id; required if several have that moment.
+    #[arg(long, value_name = "ID")]
+    timeline: Option<String>,
+    /// Compress the rows.
+    #[arg(long, default_value = "true")]
+    compression: bool,
+    // `kelson cluster restore` has its own check, and sets the variable.
+    /// Replace a member even if that turns auth off, or brings back a user, a permission or a password that
+    /// the member no longer has.
+    #[arg(long, env = "KELSON_ALLOW_WEAKER_AUTH")]
+    allow_weaker_auth: bool,
+    #[command(flatten)]
+    input: InputFlags,
+}
 
 /// The flags that this command shares with the server. [`member_config`] reads them with the server's parser.
-const MEMBER_FLAGS: [&str; 6] = [
-    "data-dir",
-    "wal-dir",
-    "name",
-    "initial-cluster",
-    "initial-cluster-token",
-    "initial-advertise-peer-urls",
-];
+#[derive(Args)]
+struct MemberFlags {
+    /// Directory to create; it may exist if it is empty. By default NAME.etcd.
+    #[arg(long, value_name = "PATH")]
+    data_dir: Option<String>,
+    /// Separate directory for the write-ahead log; required if the member runs with one.
+    #[arg(long, value_name = "PATH")]
+    wal_dir: Option<String>,
+    /// Name of this member; by default `default`.
+    #[arg(long)]
+    name: Option<String>,
+    /// All members, as name=peer-URL,...; empty: this member alone.
+    #[arg(long, value_name = "MEMBERS")]
+    initial_cluster: Option<String>,
+    /// Makes the member and cluster ids differ from those of other clusters; by default `etcd-cluster`.
+    #[arg(long, value_name = "TOKEN")]
+    initial_cluster_token: Option<String>,
+    /// Peer URLs of this member; by default `http://localhost:2380`.
+    #[arg(long, value_name = "URLS")]
+    initial_advertise_peer_urls: Option<String>,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let revision_flags = RevisionFlags::parse(arguments)?;
-    let should_verify_digest = !arguments.is_set("skip-hash-check")?;
-    let config = member_config(arguments)?;
+/// The flags of [`read_users`].
+#[derive(Args)]
+struct UsersFlags {
+    #[command(flatten)]
+    member: MemberFlags,
+    #[command(flatten)]
+    keys: Keys,
+}
+
+pub(super) fn run(arguments: &RestoreFlags, output: &mut dyn Write) -> Result<(), CommandError> {
+    let revision_flags = NewRevision::of(&arguments.revision)?;
+    let should_verify_digest = !arguments.skip_hash_check;
+    let config = member_config(&arguments.member)?;
     let cluster = Bootstrap::new(&config.name, &config.cluster)?;
-    let is_archive = is_from_archive(arguments, &cluster)?;
-    let encoding = Encoding::new(arguments.is_set("compression")?, arguments.keys()?.clone());
-    let should_replace = arguments.is_set("replace")?;
-    let allows_stale = arguments.is_set(ALLOW_STALE.name)?;
-    let has_key = arguments.keys()?.active_id().is_some();
+    check_archive_flags(arguments, &cluster)?;
+    let keys = arguments.input.keys.load()?;
+    let encoding = Encoding::new(arguments.compression, keys.clone());
     // If root runs the restore, the new files must still belong to the user that runs the member.
     follow_restored_member(&config.data_dir);
-    let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref(), encoding, should_replace)?;
-    if arguments.keys()?.ids().next().is_none() {
+    let restore = Restore::claim(&config.data_dir, config.wal_dir.as_deref(), encoding, arguments.replace)?;
+    if keys.ids().next().is_none() {
         refuse_encrypted(&config)?;
     }
-    let (input, archived_revision) = if is_archive {
-        let (database, highest_revision) = source::snapshot(arguments, output)?;
+    let (input, archived_revision) = if let Some(target) = arguments.at {
+        let archive =
+            Archive { url: arguments.file.display().to_string(), timeline: arguments.timeline.clone() };
+        let (database, highest_revision) =
+            source::snapshot(&archive, &arguments.input.identity, target, output)?;
         (database.into(), highest_revision)
     } else {
-        (Input::open(arguments, restore.scratch(), has_key)?, 0)
+        (Input::open(&arguments.file, &arguments.input, restore.scratch(), keys.active_id().is_some())?, 0)
     };
     let Input { database: mut snapshot, rescue_report, staleness } = input;
-    if let Some(refusal) = staleness.filter(|_| !allows_stale) {
+    if let Some(refusal) = staleness.filter(|_| !arguments.allow_stale) {
         return Err(CommandError::Failed(refusal));
     }
     if should_verify_digest && !snapshot.has_digest() {
-        return Err(input::missing_digest(arguments));
+        return Err(input::missing_digest(&arguments.file));
     }
 
-    let old_member = Replaced::read(&config, arguments.keys()?);
+    let old_member = Replaced::read(&config, keys);
     let rules = Rules {
         may_keep_passwords: cluster.members.len() == 1,
-        allows_weaker_auth: arguments.is_set("allow-weaker-auth")?,
+        allows_weaker_auth: arguments.allow_weaker_auth,
     };
     let auth_notices = match &old_member {
         Some(member) => member.users.carry_over(&mut snapshot, rules)?.notices,
-        None if should_replace && snapshot.header().auth.is_enabled() => {
+        None if arguments.replace && snapshot.header().auth.is_enabled() => {
             vec![OLD_PASSWORDS_WARNING.to_owned()]
         }
         None => Vec::new(),
     };
     // Clients may have seen every revision up to that of the data that is replaced, and those in the archive.
     let old_revision = old_member.as_ref().map_or(0, |member| member.revision).max(archived_revision);
-    if let Some(flags) = revision_flags.filter(|_| is_archive) {
+    if let Some(flags) = revision_flags.filter(|_| arguments.at.is_some()) {
         flags.check_above_archive(&snapshot, archived_revision, old_revision)?;
     }
     let revision_plan =
@@ -177,7 +203,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
              docs/by-hand.md#restore-a-snapshot for a shorter one"
         )?;
     }
-    if let Some(id) = arguments.keys()?.active_id() {
+    if let Some(id) = keys.active_id() {
         writeln!(output, "encrypted with key {id}")?;
     }
     // A second restore would add the same amount to the same snapshot, and so reuse revisions.
@@ -200,17 +226,17 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
 
 /// Reads the users that a restore with the flags `words` would replace, for `kelson cluster restore`.
 pub fn read_users(words: &[String]) -> Result<PresentUsers, CommandError> {
-    let arguments = Arguments::parse(COMMAND.flags.concat(), words, &environment())
+    let arguments = parse_args::<UsersFlags>(words)
         .map_err(|_| CommandError::syntax("this command is only for 'kelson cluster'"))?;
-    let member = Replaced::open(&member_config(&arguments)?, arguments.keys()?)?;
+    let member = Replaced::open(&member_config(&arguments.member)?, arguments.keys.load()?)?;
     Ok(member.ok_or_else(|| "its database is missing".to_owned())?.users)
 }
 
-/// Whether the operand is the URL of an archive.
-fn is_from_archive(arguments: &Arguments, cluster: &Bootstrap) -> Result<bool, CommandError> {
-    match arguments.text("at").is_some() {
-        false if arguments.is_given("timeline") => Err(CommandError::syntax("--timeline needs --at")),
-        true if arguments.is_given("from-wal-dir") || arguments.is_given("max-unpacked-bytes") => {
+/// Refuses the flags that do not fit a restore from an archive, or one from a file.
+fn check_archive_flags(arguments: &RestoreFlags, cluster: &Bootstrap) -> Result<(), CommandError> {
+    match arguments.at.is_some() {
+        false if arguments.timeline.is_some() => Err(CommandError::syntax("--timeline needs --at")),
+        true if arguments.input.from_wal_dir.is_some() || arguments.input.max_unpacked_bytes.is_some() => {
             Err(CommandError::syntax("--at excludes --from-wal-dir and --max-unpacked-bytes"))
         }
         // The archive grows and the clock advances between the members' commands.
@@ -218,17 +244,22 @@ fn is_from_archive(arguments: &Arguments, cluster: &Bootstrap) -> Result<bool, C
             "--at restores a single member, because several could get different data. Run `kelson archive export` \
              once, and restore that file on every member",
         )),
-        is_archive => Ok(is_archive),
+        _ => Ok(()),
     }
 }
 
-/// Returns the configuration that a server would derive from the [`MEMBER_FLAGS`] alone.
-fn member_config(arguments: &Arguments) -> Result<Config, CommandError> {
-    let server_flag = |name| {
-        let value = arguments.given(name).filter(|text| !text.is_empty())?;
-        Some(format!("--{name}={value}"))
-    };
-    let flags: Vec<String> = MEMBER_FLAGS.into_iter().filter_map(server_flag).collect();
+/// Returns the configuration that a server would derive from the flags of `member` alone.
+fn member_config(member: &MemberFlags) -> Result<Config, CommandError> {
+    let flags = [
+        ("--data-dir", &member.data_dir),
+        ("--wal-dir", &member.wal_dir),
+        ("--name", &member.name),
+        ("--initial-cluster", &member.initial_cluster),
+        ("--initial-cluster-token", &member.initial_cluster_token),
+        ("--initial-advertise-peer-urls", &member.initial_advertise_peer_urls),
+    ];
+    let flags: Vec<_> =
+        flags.iter().filter_map(|(flag, value)| Some(format!("{flag}={}", nonempty(value)?))).collect();
     let no_environment = [];
     let no_default_host = || None;
     // An `Ending` is the reason why a server would not start with these flags.

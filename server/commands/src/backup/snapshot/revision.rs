@@ -1,4 +1,4 @@
-//! [`RevisionFlags`]: the revision at which a restored cluster starts.
+//! [`NewRevision`]: the revision at which a restored cluster starts.
 //!
 //! The revision must be equal on all members, whose commands run at different times.
 //! It must also be above every revision that
@@ -9,17 +9,42 @@
 //! `--bump-revision N --mark-compacted` gives the snapshot's revision plus `N`, as with `etcdutl`. A second
 //! restore of the same snapshot therefore needs a larger `N` to end up above the first.
 
+use clap::{ArgAction, Args};
 use kelson_shared::base::clock::wall_time;
 use kelson_shared::config::bootstrap::Bootstrap;
+use kelson_shared::config::flags::quantity;
 use kelson_storage::etcd::{Database, Rewrite};
 use kelson_storage::revision::{LONG_REVISION, checked_recovery_revision, clock_revision};
 
-use crate::common::arguments::Arguments;
 use crate::common::output::CommandError;
+use crate::common::values::{Sourced, WithSource};
 
 /// The flags that raise the revision of a restored cluster, or roll its data back.
-#[derive(Clone, Copy, Debug)]
+#[derive(Args)]
 pub(super) struct RevisionFlags {
+    // The formula is that of `clock_revision`: 100,000 revisions per second since the start of 2026.
+    /// Start at this revision and compact there, so that clients list again. Compute it once for all members:
+    /// $(( ($(date +%s) - 1767225600) * 100000 )).
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    new_revision: Option<u64>,
+    /// Raise the revision by this much instead, as etcdutl does. Needs --mark-compacted.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    bump_revision: Option<u64>,
+    /// Compact at the raised revision.
+    #[arg(long, action = ArgAction::SetTrue, value_parser = WithSource(quantity::boolean))]
+    mark_compacted: Sourced<bool>,
+    /// Drop all changes after this revision. Always raises the revision and compacts.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    to_revision: Option<u64>,
+    /// Keep the snapshot's revision and history, as etcdutl does. Safe only if no client has seen a change
+    /// that the snapshot lacks.
+    #[arg(long)]
+    keep_revision: bool,
+}
+
+/// What the [`RevisionFlags`] ask for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewRevision {
     target: Target,
     to_revision: Option<u64>,
 }
@@ -34,17 +59,15 @@ enum Target {
     ByClock,
 }
 
-impl RevisionFlags {
+impl NewRevision {
     /// Reads the revision flags; `None` for `--keep-revision`.
-    pub(crate) fn parse(arguments: &Arguments) -> Result<Option<Self>, CommandError> {
-        let new = arguments.number("new-revision")?;
-        let bump = arguments.number("bump-revision")?;
-        let to_revision = arguments.number("to-revision")?;
-        let marks_compacted = arguments.is_set("mark-compacted")?;
+    pub(crate) fn of(flags: &RevisionFlags) -> Result<Option<Self>, CommandError> {
+        let RevisionFlags { new_revision: new, bump_revision: bump, to_revision, .. } = *flags;
+        let marks_compacted = flags.mark_compacted.value;
         let declines_bump_or_compaction =
-            bump == Some(0) || (!marks_compacted && arguments.is_given("mark-compacted"));
+            bump == Some(0) || (!marks_compacted && flags.mark_compacted.is_given());
         let refuse = |text: &str| Err(CommandError::syntax(text));
-        if arguments.is_set("keep-revision")? {
+        if flags.keep_revision {
             return match new.or(bump.filter(|bump| *bump > 0)).or(to_revision) {
                 None if !marks_compacted => Ok(None),
                 _ => refuse("--keep-revision excludes the flags that change the revision"),

@@ -1,12 +1,15 @@
 //! `kelson snapshot save`: fetches a snapshot from a running member.
 
 use std::io::Write;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use clap::Args;
 use kelson_proto::etcdserverpb::kv_client::KvClient;
 use kelson_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kelson_proto::etcdserverpb::{RangeRequest, SnapshotRequest};
+use kelson_shared::base::encryption::KEY_FLAGS;
 use kelson_shared::data::snapshot_file::SnapshotFile;
 use kelson_shared::rpc::client::ALLOW_STALE;
 use kelson_storage::disk::read_only::ReadOnlyDisk;
@@ -15,13 +18,12 @@ use tonic::Code;
 use tonic::metadata::MetadataValue;
 
 use crate::backup::destination;
-use crate::common::arguments::Arguments;
 use crate::common::blocking::Blocking;
 use crate::common::choice::Preference;
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, IDENTITY, KEYS};
+use crate::common::connection::Connection;
 use crate::common::output::{CommandError, say};
-use crate::common::{connection, progress};
+use crate::common::progress;
+use crate::common::syntax::ignored;
 
 /// Time within which the first block must come. The member reads its whole database before that.
 const FIRST_BLOCK_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -29,30 +31,29 @@ const FIRST_BLOCK_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Least time within which each further block must come.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "snapshot save",
-    synopsis: "FILE [flags]",
-    summary: "Fetch a snapshot from a running member.",
-    about: "Fetch a snapshot from the first endpoint that knows a leader, which may be Kelson or etcd. FILE is replaced \
-            once the new one is durable and has been read back and verified. With auth enabled, this needs the root role.\n\
-         FILE must be a regular file, and a symbolic link to one is replaced. During an election, the \
-         member first waits for the new leader.",
-    takes: Takes::Operands(&["file"]),
-    flags: &[&[
-        Flag::switch("allow-stale", "false", "Save also from a member that has no leader or cannot catch up. It may lack acknowledged writes."),
-        IDENTITY.ignored(),
-        KEYS[0].ignored(),
-        KEYS[1].ignored(),
-    ], connection::FLAGS],
-    run,
-};
+/// Fetch a snapshot from the first endpoint that knows a leader, which may be Kelson or etcd.
+///
+/// FILE is replaced once the new one is durable and has been read back and verified. With auth enabled, this
+/// needs the root role.
+///
+/// FILE must be a regular file, and a symbolic link to one is replaced. During an election, the member first
+/// waits for the new leader.
+#[derive(Args)]
+#[command(arg = ignored("identity"), args = KEY_FLAGS.map(ignored))]
+pub struct Save {
+    file: PathBuf,
+    /// Save also from a member that has no leader or cannot catch up. It may lack acknowledged writes.
+    #[arg(long)]
+    allow_stale: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let allows_stale = arguments.is_set("allow-stale")?;
-    let path = &arguments.file();
+pub(super) fn run(arguments: &Save, output: &mut dyn Write) -> Result<(), CommandError> {
+    let allows_stale = arguments.allow_stale;
+    let path = &arguments.file;
     destination::check_replaceable(path)?;
-    let access = connection::access(arguments)?;
+    let access = arguments.connection.access()?;
     let mut file = SnapshotFile::create(path)?;
     // An operator may list a learner first to keep the load of a snapshot off the voters.
     let client = Blocking::connect_preferring(&access, Preference::FirstListed)?;
@@ -67,7 +68,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     let mut maintenance = MaintenanceClient::new(client.channel());
     let mut request = client.request(SnapshotRequest {});
     if allows_stale {
-        (request.metadata_mut()).insert(ALLOW_STALE, MetadataValue::from_static("true"));
+        request.metadata_mut().insert(ALLOW_STALE, MetadataValue::from_static("true"));
     }
     let call = maintenance.snapshot(request);
     let mut blocks = client.within(FIRST_BLOCK_TIMEOUT, call).map_err(describe_failure)?.into_inner();

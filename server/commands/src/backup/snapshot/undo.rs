@@ -2,35 +2,38 @@
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_storage::etcd::Database;
 use kelson_storage::key_value::KeyValue;
 
-use super::{input, put_back};
+use super::input::CompleteInput;
+use super::put_back;
 use crate::backup::authors::Authors;
-use crate::backup::put_back::undo::{self, Change, Tally, Undo};
-use crate::backup::put_back::{Cluster, KEY_FLAGS, Origin, WRITE_FLAGS};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::KEYS;
+use crate::backup::put_back::undo::{Change, Tally, Undo, UndoFlags};
+use crate::backup::put_back::{Cluster, Origin};
+use crate::common::connection::Connection;
 use crate::common::output::{CommandError, say};
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "snapshot undo",
-    synopsis: "FILE (--from-revision N | --namespace N) [flags]",
-    summary: "Revert the changes of some revisions in a running cluster.",
-    about: "As `archive undo`, with a snapshot that was taken after the changes and before their compaction. The cluster may \
-            be Kelson or etcd. A snapshot has neither the times nor the authors of its changes.\n\
-            The old values are kept in $TMPDIR, and compressed or piped input is unpacked there.",
-    takes: Takes::Operands(&["file"]),
-    flags: &[undo::FLAGS, KEY_FLAGS, WRITE_FLAGS, &[input::SKIP_HASH_CHECK], input::FLAGS, KEYS, connection::FLAGS],
-    run,
-};
+/// Revert the changes of some revisions in a running cluster.
+///
+/// As `archive undo`, with a snapshot that was taken after the changes and before their compaction. The
+/// cluster may be Kelson or etcd. A snapshot has neither the times nor the authors of its changes.
+///
+/// The old values are kept in $TMPDIR, and compressed or piped input is unpacked there.
+#[derive(Args)]
+#[command(override_usage = "kelson snapshot undo FILE (--from-revision N | --namespace N) [flags]")]
+pub struct UndoChanges {
+    #[command(flatten)]
+    undo: UndoFlags,
+    #[command(flatten)]
+    input: CompleteInput,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut undo = Undo::of(arguments, Origin::Snapshot, Authors::default(), false)?;
-    let (input, client) = put_back::connect(arguments)?;
+pub(super) fn run(arguments: &UndoChanges, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut undo = Undo::of(&arguments.undo, Origin::Snapshot, Authors::default(), false)?;
+    let (input, client) = put_back::connect(&arguments.input, &arguments.connection)?;
     let (rewind, merge, newest) = input.read_verified(|database, progress| {
         if let Some(mut history) = undo.namespace_to_find() {
             for_each_change(database, progress, |revision, kv| {
@@ -55,7 +58,7 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
             "warning: the snapshot ends at revision {newest}, so the cluster's later changes are not undone\n"
         ));
     }
-    undo.run(&rewind, &merge, &put_back::name_of(arguments), &mut cluster, output)
+    undo.run(&rewind, &merge, &put_back::name_of(&arguments.input.file), &mut cluster, output)
 }
 
 /// Fails unless the snapshot has all selected revisions, and the state before them.

@@ -2,28 +2,33 @@
 
 use std::io::Write;
 
+use clap::Subcommand;
 use kelson_proto::etcdserverpb::alarm_request::AlarmAction;
 use kelson_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 
 use super::printer::Printer;
-use super::{WITH_FIELDS, with_session};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
+use super::{Call, WITH_FIELDS, with_session};
 use crate::common::output::CommandError;
 use crate::common::render::json;
 use crate::common::session::{Failure, Session};
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "alarm",
-    summary: "List or clear the alarms.",
-    about: "List or clear the alarms, as etcdctl does. NOSPACE refuses writes that need space, and CORRUPT refuses requests for keys.",
-    takes: Takes::Subcommand(&[
-        Command { name: "alarm list", summary: "Print each alarm, with the decimal id of its member.", run: list, ..WITH_FIELDS },
-        Command { name: "alarm disarm", summary: "Clear all alarms, and print them.", run: disarm, ..WITH_FIELDS },
-    ]),
-    ..super::GROUP
-};
+/// List or clear the alarms, as etcdctl does.
+///
+/// NOSPACE refuses writes that need space, and CORRUPT refuses requests for keys.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Print each alarm, with the decimal id of its member.
+    List(Call<WITH_FIELDS>),
+    /// Clear all alarms, and print them.
+    Disarm(Call<WITH_FIELDS>),
+}
+
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::List(call) => list(call, output),
+        Command::Disarm(call) => disarm(call, output),
+    }
+}
 
 /// Returns the alarms of all members.
 pub(super) async fn active(session: &mut Session) -> Result<AlarmResponse, Failure> {
@@ -37,15 +42,15 @@ pub(super) fn kind(alarm: &AlarmMember) -> String {
         .map_or_else(|_| alarm.alarm.to_string(), |kind| kind.as_str_name().to_owned())
 }
 
-fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let response = with_session(arguments, async |session| Ok(active(session).await?))?;
+fn list(call: &Call<WITH_FIELDS>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let response = with_session(&call.connection, async |session| Ok(active(session).await?))?;
     print(&response, &mut printer)
 }
 
-fn disarm(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let cleared_alarms = with_session(arguments, async |session| {
+fn disarm(call: &Call<WITH_FIELDS>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let cleared_alarms = with_session(&call.connection, async |session| {
         let mut cleared_alarms = AlarmResponse::default();
         for AlarmMember { member_id, alarm } in active(session).await?.alarms {
             let action = AlarmAction::Deactivate.into();

@@ -2,15 +2,14 @@
 
 use std::io::Write;
 
+use clap::Subcommand;
 use kelson_proto::etcdserverpb as pb;
 use kelson_shared::rpc::client::Client;
 use kelson_shared::rpc::errors::ClientError;
 
 use super::printer::Printer;
-use super::{PLAIN, change, read, with_session};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
+use super::{Call, PLAIN, change, read, with_session};
+use crate::common::connection::Connection;
 use crate::common::output::CommandError;
 use crate::common::render::json;
 use crate::common::session::Session;
@@ -18,30 +17,33 @@ use crate::common::session::Session;
 /// The name of the user, and of the role, that may do everything.
 pub(super) const ROOT: &str = "root";
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "auth",
-    summary: "Enable or disable auth.",
-    about: "Enable or disable auth, as etcdctl does. `kelson user` and `kelson role` say who may do what.",
-    takes: Takes::Subcommand(&[
-        Command {
-            name: "auth enable",
-            summary: "Require a user for each request.",
-            about: "Require a user for each request. The user root must exist. If it lacks the role root, that role is added and granted.",
-            flags: &[connection::FLAGS],
-            run: enable,
-            ..PLAIN
-        },
-        Command { name: "auth disable", summary: "Give every client full access.", flags: &[connection::FLAGS], run: disable, ..PLAIN },
-        Command { name: "auth status", summary: "Show whether auth is enabled.", run: status, ..PLAIN },
-    ]),
-    ..super::GROUP
-};
+/// Enable or disable auth, as etcdctl does.
+///
+/// `kelson user` and `kelson role` say who may do what.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Require a user for each request.
+    ///
+    /// The user root must exist. If it lacks the role root, that role is added and granted.
+    Enable(Connection),
+    /// Give every client full access.
+    Disable(Connection),
+    /// Show whether auth is enabled.
+    Status(Call<PLAIN>),
+}
 
-fn enable(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::Enable(connection) => enable(connection, output),
+        Command::Disable(connection) => disable(connection, output),
+        Command::Status(call) => status(call, output),
+    }
+}
+
+fn enable(connection: &Connection, output: &mut dyn Write) -> Result<(), CommandError> {
     let enable =
         async |client: &Client| client.auth().auth_enable(client.request(pb::AuthEnableRequest {})).await;
-    with_session(arguments, async |session| match session.change(enable).await {
+    with_session(connection, async |session| match session.change(enable).await {
         Err(failure) if failure.status.message() == ClientError::RootRoleNotExist.text() => {
             create_root_role(session).await?;
             Ok(session.change(enable).await?)
@@ -66,16 +68,16 @@ async fn create_root_role(session: &mut Session) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn disable(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    change(arguments, async |client| {
+fn disable(connection: &Connection, output: &mut dyn Write) -> Result<(), CommandError> {
+    change(connection, async |client| {
         client.auth().auth_disable(client.request(pb::AuthDisableRequest {})).await
     })?;
     Ok(writeln!(output, "Authentication Disabled")?)
 }
 
-fn status(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let status = read(arguments, async |client| {
+fn status(call: &Call<PLAIN>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let status = read(&call.connection, async |client| {
         client.auth().auth_status(client.request(pb::AuthStatusRequest {})).await
     })?;
     let enabled = status.enabled.to_string();

@@ -2,59 +2,49 @@
 
 use std::io::Write;
 
+use clap::Subcommand;
 use kelson_proto::etcdserverpb::DowngradeRequest;
 use kelson_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use kelson_shared::rpc::client::Client;
 
 use super::printer::Printer;
-use super::{PLAIN, change, read};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
+use super::{Call, PLAIN, change, read};
 use crate::common::output::CommandError;
 use crate::common::render::json;
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "downgrade",
-    summary: "Prepare the cluster for the previous release.",
-    about: "Prepare the cluster for the previous release, as etcdctl does. VERSION is 3.6, which stands for that release.",
-    takes: Takes::Subcommand(&[
-        Command {
-            name: "downgrade validate",
-            synopsis: "VERSION [flags]",
-            summary: "Check that a downgrade to this version is possible.",
-            takes: Takes::Operands(&["version"]),
-            run: |arguments, output| run(DowngradeAction::Validate, arguments, output),
-            ..PLAIN
-        },
-        Command {
-            name: "downgrade enable",
-            synopsis: "VERSION [flags]",
-            summary: "Keep the data readable for this version.",
-            takes: Takes::Operands(&["version"]),
-            run: |arguments, output| run(DowngradeAction::Enable, arguments, output),
-            ..PLAIN
-        },
-        Command {
-            name: "downgrade cancel",
-            summary: "End the downgrade.",
-            run: |arguments, output| run(DowngradeAction::Cancel, arguments, output),
-            ..PLAIN
-        },
-    ]),
-    ..super::GROUP
-};
+/// Prepare the cluster for the previous release, as etcdctl does.
+///
+/// VERSION is 3.6, which stands for that release.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Check that a downgrade to this version is possible.
+    Validate {
+        version: String,
+        #[command(flatten)]
+        call: Call<PLAIN>,
+    },
+    /// Keep the data readable for this version.
+    Enable {
+        version: String,
+        #[command(flatten)]
+        call: Call<PLAIN>,
+    },
+    /// End the downgrade.
+    Cancel(Call<PLAIN>),
+}
 
-fn run(action: DowngradeAction, arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let request = DowngradeRequest {
-        action: action.into(),
-        version: arguments.operands.first().cloned().unwrap_or_default(),
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    let (action, version, call) = match command {
+        Command::Validate { version, call } => (DowngradeAction::Validate, version.clone(), call),
+        Command::Enable { version, call } => (DowngradeAction::Enable, version.clone(), call),
+        Command::Cancel(call) => (DowngradeAction::Cancel, String::new(), call),
     };
-    let call = async |client: &Client| client.maintenance().downgrade(client.request(request.clone())).await;
+    let mut printer = Printer::new(call, output);
+    let request = DowngradeRequest { action: action.into(), version };
+    let send = async |client: &Client| client.maintenance().downgrade(client.request(request.clone())).await;
     let response = match action {
-        DowngradeAction::Validate => read(arguments, call)?,
-        _ => change(arguments, call)?,
+        DowngradeAction::Validate => read(&call.connection, send)?,
+        _ => change(&call.connection, send)?,
     };
     let word = action.as_str_name().to_lowercase();
     let version = &response.version;

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use clap::{Args, Subcommand};
 use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb as pb;
 use kelson_shared::base::key_text::printable;
@@ -13,24 +14,19 @@ use kelson_shared::rpc::client::Access;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::printer::{Format, Printer};
-use super::targets::{self, Targets, cause_at};
-use super::{PLAIN, TABLE_OUTPUT, access_for_long_calls, alarm, block_on};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection::{self, NamedEndpoint};
-use crate::common::flag::{ETCDCTL, Flag};
+use super::printer::Printer;
+use super::targets::{CLUSTER_HELP, Targets, cause_at};
+use super::{Call, WITH_TABLE, access_for_long_calls, alarm, block_on};
+use crate::common::connection::endpoint::NamedEndpoint;
 use crate::common::output::{CommandError, say};
 use crate::common::render::fields::Fields;
 use crate::common::render::json;
 use crate::common::render::text::{go_duration, si_bytes};
 use crate::common::session::Session;
+use crate::common::values::Format;
 
 /// Most endpoints that are called concurrently. A cluster has at most this many members.
 const CONCURRENCY_MAX: usize = 64;
-
-/// As in etcdctl, `ETCDCTL_CLUSTER` applies to these commands, and not to `defrag`.
-const CLUSTER: Flag = Flag::with_variables(ETCDCTL, [targets::CLUSTER])[0];
 
 const HEALTH_TITLES: [&str; 4] = ["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
 const HASH_TITLES: [&str; 3] = ["ENDPOINT", "HASH", "HASH REVISION"];
@@ -40,43 +36,48 @@ const STATUS_TITLES: [&str; 16] = [
     "RAFT TERM", "RAFT INDEX", "RAFT APPLIED INDEX", "ERRORS", "DOWNGRADE TARGET VERSION", "DOWNGRADE ENABLED",
 ];
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "endpoint",
-    summary: "Show the health, the status or the hash of each member.",
-    about: "Call each endpoint, or with --cluster each member, as etcdctl does. The exit code is 1 if one of them fails.",
-    takes: Takes::Subcommand(&[
-        Command {
-            name: "endpoint health",
-            summary: "Check that each endpoint reaches a quorum, and that no alarm is active.",
-            flags: &[&[CLUSTER], TABLE_OUTPUT, connection::FLAGS],
-            run: health,
-            ..PLAIN
-        },
-        Command {
-            name: "endpoint status",
-            summary: "Print each endpoint's id, version, size, role and position in the log.",
-            about: "Print each endpoint's id, version, size, role and position in the log. -w table names the columns. \
-                    Only --cluster needs a quorum.",
-            flags: &[&[CLUSTER], TABLE_OUTPUT, connection::FLAGS],
-            run: status,
-            ..PLAIN
-        },
-        Command {
-            name: "endpoint hashkv",
-            summary: "Print the hash of each endpoint's keys and their history.",
-            about: "Print the hash of each endpoint's keys and their history. Each member reads all of its data, one member at a time. \
-                    The command waits for as long as the member responds to pings.",
-            flags: &[&[
-                CLUSTER,
-                Flag::value("rev", "0", "Hash up to this revision; 0: each member's newest."),
-            ], TABLE_OUTPUT, connection::FLAGS],
-            run: hash,
-            ..PLAIN
-        },
-    ]),
-    ..super::GROUP
-};
+/// Show the health, the status or the hash of each member.
+///
+/// Call each endpoint, or with --cluster each member, as etcdctl does. The exit code is 1 if one of them
+/// fails.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Check that each endpoint reaches a quorum, and that no alarm is active.
+    Health(EachEndpoint),
+    /// Print each endpoint's id, version, size, role and position in the log.
+    ///
+    /// -w table names the columns. Only --cluster needs a quorum.
+    Status(EachEndpoint),
+    /// Print the hash of each endpoint's keys and their history.
+    ///
+    /// Each member reads all of its data, one member at a time. The command waits for as long as the member
+    /// responds to pings.
+    Hashkv {
+        /// Hash up to this revision; 0: each member's newest.
+        #[arg(long, value_name = "N", default_value = "0", value_parser = quantity::integer)]
+        rev: i64,
+        #[command(flatten)]
+        each: EachEndpoint,
+    },
+}
+
+/// The flags of a command that calls each endpoint.
+#[derive(Args)]
+pub struct EachEndpoint {
+    // As in etcdctl, the variable applies to these commands, and not to `defrag`.
+    #[arg(long, env = "ETCDCTL_CLUSTER", help = CLUSTER_HELP)]
+    cluster: bool,
+    #[command(flatten)]
+    call: Call<WITH_TABLE>,
+}
+
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::Health(each) => health(each, output),
+        Command::Status(each) => status(each, output),
+        Command::Hashkv { rev, each } => hash(*rev, each, output),
+    }
+}
 
 /// The result of the call to one endpoint.
 struct EndpointResult<T> {
@@ -89,13 +90,13 @@ struct EndpointResult<T> {
 /// Runs `work` on a session with each endpoint, on up to `concurrency` at a time. The results are in the
 /// order of the endpoints.
 fn call_each<T>(
-    arguments: &Arguments,
+    each: &EachEndpoint,
     access: &Access,
     concurrency: usize,
     work: impl AsyncFn(&mut Session) -> anyhow::Result<T>,
 ) -> Result<Vec<EndpointResult<T>>, CommandError> {
     block_on(async {
-        let targets = Targets::of(arguments, access).await?;
+        let targets = Targets::of(&each.call.connection, access, each.cluster).await?;
         let call = async |endpoint: &NamedEndpoint| {
             let mut start = Instant::now();
             let result = async {
@@ -112,9 +113,9 @@ fn call_each<T>(
     })
 }
 
-fn health(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_table(arguments, output)?;
-    let results = call_each(arguments, &connection::access(arguments)?, CONCURRENCY_MAX, check_health)?;
+fn health(each: &EachEndpoint, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(&each.call, output);
+    let results = call_each(each, &each.call.connection.access()?, CONCURRENCY_MAX, check_health)?;
     let row = |endpoint: &EndpointResult<()>| {
         let error = endpoint.result.as_ref().err().map(|error| format!("{error:#}"));
         [
@@ -174,9 +175,9 @@ async fn check_health(session: &mut Session) -> anyhow::Result<()> {
     }
 }
 
-fn status(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_table(arguments, output)?;
-    let results = call_each(arguments, &connection::access(arguments)?, CONCURRENCY_MAX, async |session| {
+fn status(each: &EachEndpoint, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(&each.call, output);
+    let results = call_each(each, &each.call.connection.access()?, CONCURRENCY_MAX, async |session| {
         let asking = session
             .read(async |client| client.maintenance().status(client.request(pb::StatusRequest {})).await);
         Ok(asking.await?)
@@ -268,10 +269,10 @@ fn status_json(status: &pb::StatusResponse) -> String {
     json::response(status.header, fields)
 }
 
-fn hash(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_table(arguments, output)?;
-    let request = pb::HashKvRequest { revision: arguments.required("rev", quantity::integer)? };
-    let results = call_each(arguments, &access_for_long_calls(arguments)?, 1, async |session| {
+fn hash(revision: i64, each: &EachEndpoint, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(&each.call, output);
+    let request = pb::HashKvRequest { revision };
+    let results = call_each(each, &access_for_long_calls(&each.call.connection)?, 1, async |session| {
         let client = &session.client;
         let response = client.maintenance().hash_kv(client.request(request)).await;
         Ok(response.map_err(|status| anyhow!(session.failure(&status)))?.into_inner())

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::bail;
+use clap::Subcommand;
 use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb as pb;
 use kelson_shared::rpc::client::{Client, within};
@@ -11,18 +12,16 @@ use kelson_shared::rpc::errors::ClientError;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
 
-use super::printer::{Format, Printer};
-use super::{FIELDS_OUTPUT, WITH_FIELDS, change, operand, read, with_session};
-use crate::common::arguments::Arguments;
+use super::printer::Printer;
+use super::{Call, WITH_FIELDS, change, read, with_session};
+use crate::client::keys;
 use crate::common::choice::requiring_leader;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::Flag;
 use crate::common::output::CommandError;
 use crate::common::render::json::{self, Field};
 use crate::common::render::text::lease_id;
 use crate::common::rpc_status::{is_about_token, is_transient};
 use crate::common::session::{NoSession, RETRY_PAUSE, Session};
+use crate::common::values::Format;
 
 /// Longest TTL, in seconds. Source: etcd's `MaxLeaseTTL`.
 const TTL_SECONDS_MAX: u64 = 9_000_000_000;
@@ -30,51 +29,67 @@ const TTL_SECONDS_MAX: u64 = 9_000_000_000;
 /// Renewals in each TTL. Source: etcd's client.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// The start of the declaration of a command that takes a lease's id.
-const OF_LEASE: Command =
-    Command { synopsis: "ID [flags]", takes: Takes::Operands(&["lease"]), ..WITH_FIELDS };
+/// Manage leases, as etcdctl does.
+///
+/// `kelson put --lease ID` attaches a key, which is deleted when the lease ends. ID is hexadecimal.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Create a lease that expires unless it is renewed within this time.
+    Grant {
+        #[arg(value_parser = seconds)]
+        seconds: i64,
+        #[command(flatten)]
+        call: Call<WITH_FIELDS>,
+    },
+    /// End a lease, and delete its keys.
+    Revoke {
+        #[arg(value_parser = keys::lease_id)]
+        id: i64,
+        #[command(flatten)]
+        call: Call<WITH_FIELDS>,
+    },
+    /// Print a lease's TTL and its remaining time.
+    Timetolive {
+        #[arg(value_parser = keys::lease_id)]
+        id: i64,
+        /// Also print the lease's keys.
+        #[arg(long)]
+        keys: bool,
+        #[command(flatten)]
+        call: Call<WITH_FIELDS>,
+    },
+    /// List the leases.
+    List(Call<WITH_FIELDS>),
+    /// Renew a lease three times in each TTL, until the lease ends or the command is interrupted.
+    ///
+    /// If its member fails, the command turns to another endpoint. It fails once no renewal has succeeded for
+    /// a whole TTL.
+    KeepAlive {
+        #[arg(value_parser = keys::lease_id)]
+        id: i64,
+        /// Renew the lease once, and exit.
+        #[arg(long)]
+        once: bool,
+        #[command(flatten)]
+        call: Call<WITH_FIELDS>,
+    },
+}
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "lease",
-    summary: "Grant, renew and revoke leases, whose keys expire.",
-    about: "Manage leases, as etcdctl does. `kelson put --lease ID` attaches a key, which is deleted when the lease ends. ID is hexadecimal.",
-    takes: Takes::Subcommand(&[
-        Command {
-            name: "lease grant",
-            synopsis: "SECONDS [flags]",
-            summary: "Create a lease that expires unless it is renewed within this time.",
-            takes: Takes::Operands(&["TTL in seconds"]),
-            run: grant,
-            ..WITH_FIELDS
-        },
-        Command { name: "lease revoke", summary: "End a lease, and delete its keys.", run: revoke, ..OF_LEASE },
-        Command {
-            name: "lease timetolive",
-            summary: "Print a lease's TTL and its remaining time.",
-            flags: &[&[Flag::switch("keys", "false", "Also print the lease's keys.")], FIELDS_OUTPUT, connection::FLAGS],
-            run: time_to_live,
-            ..OF_LEASE
-        },
-        Command { name: "lease list", summary: "List the leases.", run: list, ..WITH_FIELDS },
-        Command {
-            name: "lease keep-alive",
-            summary: "Renew a lease until the command is interrupted.",
-            about: "Renew a lease three times in each TTL, until the lease ends or the command is interrupted. If its member fails, \
-                    the command turns to another endpoint. It fails once no renewal has succeeded for a whole TTL.",
-            flags: &[&[Flag::switch("once", "false", "Renew the lease once, and exit.")], FIELDS_OUTPUT, connection::FLAGS],
-            run: keep_alive,
-            ..OF_LEASE
-        },
-    ]),
-    ..super::GROUP
-};
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::Grant { seconds, call } => grant(*seconds, call, output),
+        Command::Revoke { id, call } => revoke(*id, call, output),
+        Command::Timetolive { id, keys, call } => time_to_live(*id, *keys, call, output),
+        Command::List(call) => list(call, output),
+        Command::KeepAlive { id, once, call } => keep_alive(*id, *once, call, output),
+    }
+}
 
-fn grant(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let ttl = operand(arguments, "a whole number of seconds, such as 60", |word| word.parse().ok())?;
+fn grant(ttl: i64, call: &Call<WITH_FIELDS>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
-    let lease = change(arguments, async |client| client.lease().lease_grant(client.request(request)).await)?;
+    let lease =
+        change(&call.connection, async |client| client.lease().lease_grant(client.request(request)).await)?;
     let fields =
         [("ID", lease.id.to_string()), ("TTL", lease.ttl.to_string()), ("Error", json::string(&lease.error))];
     let line = format!("lease {} granted with TTL({}s)", lease_id(lease.id), lease.ttl);
@@ -83,20 +98,25 @@ fn grant(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErr
     })
 }
 
-fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let id = id(arguments)?;
+fn revoke(id: i64, call: &Call<WITH_FIELDS>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
     let request = pb::LeaseRevokeRequest { id };
     let response =
-        change(arguments, async |client| client.lease().lease_revoke(client.request(request)).await)?;
+        change(&call.connection, async |client| client.lease().lease_revoke(client.request(request)).await)?;
     printer.confirmation(format!("lease {} revoked", lease_id(id)), response.header)
 }
 
-fn time_to_live(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let request = pb::LeaseTimeToLiveRequest { id: id(arguments)?, keys: arguments.is_set("keys")? };
-    let lease =
-        read(arguments, async |client| client.lease().lease_time_to_live(client.request(request)).await)?;
+fn time_to_live(
+    id: i64,
+    keys: bool,
+    call: &Call<WITH_FIELDS>,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let request = pb::LeaseTimeToLiveRequest { id, keys };
+    let lease = read(&call.connection, async |client| {
+        client.lease().lease_time_to_live(client.request(request)).await
+    })?;
     let id = lease_id(lease.id);
     let granted = lease.granted_ttl;
     let remaining = lease.ttl;
@@ -123,9 +143,9 @@ fn time_to_live(arguments: &Arguments, output: &mut dyn Write) -> Result<(), Com
     })
 }
 
-fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let list = read(arguments, async |client| {
+fn list(call: &Call<WITH_FIELDS>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let list = read(&call.connection, async |client| {
         client.lease().lease_leases(client.request(pb::LeaseLeasesRequest {})).await
     })?;
     let ids = || list.leases.iter().map(|lease| lease.id);
@@ -139,11 +159,14 @@ fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErro
     })
 }
 
-fn keep_alive(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let id = id(arguments)?;
-    let is_once = arguments.is_set("once")?;
-    with_session(arguments, async |session| {
+fn keep_alive(
+    id: i64,
+    is_once: bool,
+    call: &Call<WITH_FIELDS>,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    with_session(&call.connection, async |session| {
         let mut lease = session.read(async |client| renew(client, id).await).await?;
         while lease.ttl > 0 {
             let renewal_time = Instant::now();
@@ -216,10 +239,8 @@ async fn renew(client: &Client, id: i64) -> Result<Response<pb::LeaseKeepAliveRe
     response.map(Response::new).ok_or_else(|| Status::unavailable("the member has ended the stream"))
 }
 
-fn id(arguments: &Arguments) -> Result<i64, CommandError> {
-    operand(arguments, "a hexadecimal id, such as 694d77aa9e38260f", |word| {
-        i64::from_str_radix(word, 16).ok()
-    })
+fn seconds(text: &str) -> Result<i64, &'static str> {
+    text.parse().map_err(|_| "expected a whole number of seconds, such as 60")
 }
 
 /// Returns one JSON object with the fields of `header`, followed by `fields`. etcdctl prints the responses

@@ -2,99 +2,111 @@
 
 use std::io::Write;
 
+use clap::{Args, Subcommand};
 use kelson_proto::etcdserverpb as pb;
 
-use super::printer::{Format, Printer};
+use super::printer::Printer;
 use super::roster::{Roster, is_id_of};
-use super::{OUTPUT, PLAIN, TABLE_OUTPUT, change, read, with_session};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::{ETCDCTL, Flag};
+use super::{Call, PLAIN, WITH_TABLE, change, read, with_session};
+use crate::client::keys::ReadConsistency;
 use crate::common::output::CommandError;
 use crate::common::render::fields::Fields;
 use crate::common::render::json;
 use crate::common::render::text::go_quoted;
-
-#[rustfmt::skip]
-const HEX: &[Flag] = &Flag::with_variables(ETCDCTL, [Flag::switch("hex", "false", "Print the ids in JSON and in fields as hexadecimal.")]);
-
-const PEER_URLS: Flag = Flag::value("peer-urls", "", "The member's peer URLs, separated by commas.");
+use crate::common::values::Format;
 
 const TITLES: [&str; 6] = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "member",
-    summary: "List, add, remove, update and promote members.",
-    about: "List and change the members, as etcdctl does. MEMBER is a member's hexadecimal id, its name or one of its peer URLs.",
-    takes: Takes::Subcommand(&[
-        Command {
-            name: "member list",
-            summary: "List the members.",
-            about: "Print each member's id, status, name, peer URLs and client URLs, and whether it is a learner.",
-            flags: &[&[
-                Flag::value("consistency", "l", "l: linearizable. s: serializable, which needs no quorum and may be stale."),
-            ], TABLE_OUTPUT, HEX, connection::FLAGS],
-            run: list,
-            ..PLAIN
-        },
-        Command {
-            name: "member add",
-            synopsis: "NAME --peer-urls URLS [flags]",
-            summary: "Add a member.",
-            about: "Add a member, and print the settings with which to start it on an empty data directory.\n\
-                 A learner serves only Status, serializable reads and snapshots, until `member promote` \
-                 makes it a voter.",
-            takes: Takes::Operands(&["name"]),
-            flags: &[&[
-                PEER_URLS,
-                Flag::switch("learner", "false", "Add a member that does not vote."),
-            ], OUTPUT, HEX, connection::FLAGS],
-            run: add,
-        },
-        Command {
-            name: "member remove",
-            synopsis: "MEMBER [flags]",
-            summary: "Remove a member for good.",
-            about: "Remove the member that has this hexadecimal id, name or peer URL.\n\
-                    A member that responds is removed only by its id, which the refusal prints. \
-                    A replacement has the same name and peer URL, so a repeated command would otherwise remove it too.\n\
-                 A frozen member can count as responding if the endpoint runs etcd or serves no status \
-                 report. A member that has never started has no name, so give its peer URL.",
-            takes: Takes::Operands(&["member"]),
-            flags: &[OUTPUT, HEX, connection::FLAGS],
-            run: remove,
-        },
-        Command {
-            name: "member update",
-            synopsis: "MEMBER --peer-urls URLS [flags]",
-            summary: "Change a member's peer URLs.",
-            about: "Set the peer URLs of the member that has this hexadecimal id, name or peer URL.",
-            takes: Takes::Operands(&["member"]),
-            flags: &[&[PEER_URLS], OUTPUT, HEX, connection::FLAGS],
-            run: update,
-        },
-        Command {
-            name: "member promote",
-            synopsis: "MEMBER [flags]",
-            summary: "Make a learner a voter.",
-            about: "Promote the learner that has this hexadecimal id, name or peer URL. That fails until it has caught up.",
-            takes: Takes::Operands(&["member"]),
-            flags: &[OUTPUT, HEX, connection::FLAGS],
-            run: promote,
-        },
-    ]),
-    ..super::GROUP
-};
+/// List and change the members, as etcdctl does.
+///
+/// MEMBER is a member's hexadecimal id, its name or one of its peer URLs.
+#[derive(Subcommand)]
+pub enum Command {
+    /// List the members: id, status, name, peer URLs, client URLs, and whether each is a learner.
+    List {
+        #[command(flatten)]
+        consistency: ReadConsistency,
+        #[command(flatten)]
+        call: Call<WITH_TABLE>,
+    },
+    /// Add a member, and print the settings with which to start it on an empty data directory.
+    ///
+    /// A learner serves only Status, serializable reads and snapshots, until `member promote` makes it a
+    /// voter.
+    Add {
+        name: String,
+        #[command(flatten)]
+        urls: PeerUrls,
+        /// Add a member that does not vote.
+        #[arg(long)]
+        learner: bool,
+        #[command(flatten)]
+        call: Call<PLAIN>,
+    },
+    /// Remove the member that has this hexadecimal id, name or peer URL.
+    ///
+    /// A member that responds is removed only by its id, which the refusal prints. A replacement has the same
+    /// name and peer URL, so a repeated command would otherwise remove it too.
+    ///
+    /// A frozen member can count as responding if the endpoint runs etcd or serves no status report. A member
+    /// that has never started has no name, so give its peer URL.
+    Remove {
+        member: String,
+        #[command(flatten)]
+        call: Call<PLAIN>,
+    },
+    /// Set the peer URLs of the member that has this hexadecimal id, name or peer URL.
+    Update {
+        member: String,
+        #[command(flatten)]
+        urls: PeerUrls,
+        #[command(flatten)]
+        call: Call<PLAIN>,
+    },
+    /// Promote the learner that has this hexadecimal id, name or peer URL.
+    ///
+    /// That fails until it has caught up.
+    Promote {
+        member: String,
+        #[command(flatten)]
+        call: Call<PLAIN>,
+    },
+}
 
-fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_table(arguments, output)?;
-    let ids = Ids::of(arguments)?;
-    let request =
-        pb::MemberListRequest { linearizable: arguments.choice("consistency", &["l", "s"])? == "l" };
+/// The flag that says where a member's peers reach it.
+#[derive(Args)]
+pub struct PeerUrls {
+    /// The member's peer URLs, separated by commas.
+    #[arg(long, value_name = "URLS")]
+    peer_urls: String,
+}
+
+impl PeerUrls {
+    fn list(&self) -> Vec<String> {
+        self.peer_urls.split(',').map(str::to_owned).collect()
+    }
+}
+
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::List { consistency, call } => list(consistency, call, output),
+        Command::Add { name, urls, learner, call } => add(name, &urls.list(), *learner, call, output),
+        Command::Remove { member, call } => remove(member, call, output),
+        Command::Update { member, urls, call } => update(member, urls.list(), call, output),
+        Command::Promote { member, call } => promote(member, call, output),
+    }
+}
+
+fn list(
+    consistency: &ReadConsistency,
+    call: &Call<WITH_TABLE>,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let ids = Ids::of(call);
+    let request = pb::MemberListRequest { linearizable: !consistency.is_serializable() };
     let response =
-        read(arguments, async |client| client.cluster().member_list(client.request(request)).await)?;
+        read(&call.connection, async |client| client.cluster().member_list(client.request(request)).await)?;
     let row = |member: &pb::Member| {
         [
             format!("{:x}", member.id),
@@ -125,14 +137,18 @@ fn add_fields(member: &pb::Member, fields: &mut Fields) {
     fields.plain("IsLearner", member.is_learner).end_item();
 }
 
-fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let ids = Ids::of(arguments)?;
-    let name = &arguments.operands[0];
-    let urls = peer_urls(arguments)?;
-    let request = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: arguments.is_set("learner")? };
+fn add(
+    name: &str,
+    urls: &[String],
+    is_learner: bool,
+    call: &Call<PLAIN>,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let ids = Ids::of(call);
+    let request = pb::MemberAddRequest { peer_ur_ls: urls.to_vec(), is_learner };
     let response =
-        change(arguments, async |client| client.cluster().member_add(client.request(request)).await)?;
+        change(&call.connection, async |client| client.cluster().member_add(client.request(request)).await)?;
     let new_member = response.member.unwrap_or_default();
     if printer.format == Format::Json {
         return printer.line(ids.response(response.header, Some(&new_member), &response.members));
@@ -145,7 +161,7 @@ fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
     [
-        ("NAME", name.as_str()),
+        ("NAME", name),
         ("INITIAL_CLUSTER", &cluster.collect::<Vec<_>>().join(",")),
         ("INITIAL_ADVERTISE_PEER_URLS", &urls.join(",")),
         ("INITIAL_CLUSTER_STATE", "existing"),
@@ -154,11 +170,10 @@ fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     .try_for_each(|(setting, value)| printer.line(format!("ETCD_{setting}={}", go_quoted(value.as_bytes()))))
 }
 
-fn remove(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let ids = Ids::of(arguments)?;
-    let word = &arguments.operands[0];
-    let (id, response) = with_session(arguments, async |session| {
+fn remove(word: &str, call: &Call<PLAIN>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let ids = Ids::of(call);
+    let (id, response) = with_session(&call.connection, async |session| {
         let roster = Roster::read(session).await?;
         let member = roster.find(word)?;
         let id = member.id;
@@ -177,12 +192,16 @@ fn remove(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     printer.result([outcome(id, "removed from", response.header)], &json)
 }
 
-fn update(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let ids = Ids::of(arguments)?;
-    let peer_ur_ls = peer_urls(arguments)?;
-    let (id, response) = with_session(arguments, async |session| {
-        let id = Roster::read(session).await?.find(&arguments.operands[0])?.id;
+fn update(
+    word: &str,
+    peer_ur_ls: Vec<String>,
+    call: &Call<PLAIN>,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let ids = Ids::of(call);
+    let (id, response) = with_session(&call.connection, async |session| {
+        let id = Roster::read(session).await?.find(word)?.id;
         let request = pb::MemberUpdateRequest { id, peer_ur_ls };
         let updating =
             session.change(async |client| client.cluster().member_update(client.request(request)).await);
@@ -192,11 +211,11 @@ fn update(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
     printer.result([outcome(id, "updated in", response.header)], &json)
 }
 
-fn promote(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let ids = Ids::of(arguments)?;
-    let (id, response) = with_session(arguments, async |session| {
-        let id = Roster::read(session).await?.find(&arguments.operands[0])?.id;
+fn promote(word: &str, call: &Call<PLAIN>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let ids = Ids::of(call);
+    let (id, response) = with_session(&call.connection, async |session| {
+        let id = Roster::read(session).await?.find(word)?.id;
         let request = pb::MemberPromoteRequest { id };
         let promoting =
             session.change(async |client| client.cluster().member_promote(client.request(request)).await);
@@ -204,10 +223,6 @@ fn promote(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandE
     })?;
     let json = ids.response(response.header, None, &response.members);
     printer.result([outcome(id, "promoted in", response.header)], &json)
-}
-
-fn peer_urls(arguments: &Arguments) -> Result<Vec<String>, CommandError> {
-    arguments.required("peer-urls", |urls| anyhow::Ok(urls.split(',').map(str::to_owned).collect()))
 }
 
 /// Returns the line that reports the change of the member `id`.
@@ -223,8 +238,8 @@ enum Ids {
 }
 
 impl Ids {
-    fn of(arguments: &Arguments) -> Result<Self, CommandError> {
-        Ok(if arguments.is_set("hex")? { Self::Hexadecimal } else { Self::Numbers })
+    fn of<const N: usize>(call: &Call<N>) -> Self {
+        if call.hex { Self::Hexadecimal } else { Self::Numbers }
     }
 
     fn id(self, id: u64) -> String {

@@ -19,87 +19,72 @@ pub mod space;
 mod targets;
 pub mod user;
 
+use clap::Args;
 use futures::FutureExt;
 use kelson_shared::base::runtime::Runtime;
 use kelson_shared::rpc::client::{Access, Client};
 use tonic::{Response, Status};
 
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
+use crate::common::connection::Connection;
 use crate::common::output::CommandError;
 use crate::common::session::{KEEPALIVE_INTERVAL, Session};
+use crate::common::values::Format;
 
-/// `--write-out` of a command with neither fields nor a table.
-const OUTPUT: &[Flag] = &Flag::with_variables(ETCDCTL, [WRITE_OUT]);
+/// The output formats. Each command has the first [`PLAIN`], [`WITH_FIELDS`] or [`WITH_TABLE`] of them, as in
+/// etcdctl.
+const FORMATS: [Format; 4] = [Format::Simple, Format::Json, Format::Fields, Format::Table];
+const PLAIN: usize = 2;
+const WITH_FIELDS: usize = 3;
+const WITH_TABLE: usize = 4;
 
-/// `--write-out` of a command with fields.
-#[rustfmt::skip]
-const FIELDS_OUTPUT: &[Flag] = &Flag::with_variables(ETCDCTL, [WRITE_OUT.help("Output format: simple, json or fields.")]);
-
-/// `--write-out` of a command with fields and a table.
-#[rustfmt::skip]
-const TABLE_OUTPUT: &[Flag] = &Flag::with_variables(ETCDCTL, [WRITE_OUT.help("Output format: simple, json, fields or table.")]);
-
-/// The start of the declaration of a command without operands and without flags of its own.
-const PLAIN: Command = Command {
-    synopsis: "[flags]",
-    takes: Takes::Operands(&[]),
-    flags: &[OUTPUT, connection::FLAGS],
-    ..Command::GROUP
-};
-
-/// As [`PLAIN`], for a command that etcdctl also prints as fields.
-const WITH_FIELDS: Command = Command { flags: &[FIELDS_OUTPUT, connection::FLAGS], ..PLAIN };
-
-/// The start of the declaration of a group.
-const GROUP: Command = Command { synopsis: "COMMAND [flags]", ..Command::GROUP };
+/// The flags of a command that prints a member's response in one of `FORMAT_COUNT` [`FORMATS`].
+#[derive(Args)]
+pub struct Call<const FORMAT_COUNT: usize> {
+    /// Output format.
+    #[arg(short, long, env = "ETCDCTL_WRITE_OUT", value_name = "FORMAT", default_value = "simple")]
+    #[arg(value_parser = Format::among(&FORMATS[..FORMAT_COUNT]))]
+    write_out: Format,
+    /// Print ids as hexadecimal in fields, and in the JSON of `kelson member`.
+    #[arg(long, env = "ETCDCTL_HEX")]
+    hex: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
 
 /// Runs `work` to its end.
 fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     Runtime::new()?.block_on(work.boxed_local())
 }
 
-/// Connects to the cluster that `arguments` name, and runs `work` with that session.
+/// Connects to the cluster that `connection` names, and runs `work` with that session.
 fn with_session<T>(
-    arguments: &Arguments,
+    connection: &Connection,
     work: impl AsyncFnOnce(&mut Session) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    let access = connection::access(arguments)?;
+    let access = connection.access()?;
     block_on(async { work(&mut Session::open(&access).await?).await })
 }
 
 /// Connects, and makes a `call` that changes nothing. See [`Session::read`].
 fn read<T>(
-    arguments: &Arguments,
+    connection: &Connection,
     call: impl AsyncFn(&Client) -> Result<Response<T>, Status>,
 ) -> Result<T, CommandError> {
-    with_session(arguments, async |session| Ok(session.read(call).await?))
+    with_session(connection, async |session| Ok(session.read(call).await?))
 }
 
 /// Connects, and makes a `call` that changes something. See [`Session::change`].
 fn change<T>(
-    arguments: &Arguments,
+    connection: &Connection,
     call: impl AsyncFnOnce(&Client) -> Result<Response<T>, Status> + Clone,
 ) -> Result<T, CommandError> {
-    with_session(arguments, async |session| Ok(session.change(call).await?))
+    with_session(connection, async |session| Ok(session.change(call).await?))
 }
 
 /// Reads the connection flags for calls whose time grows with the data. Those have no time limit. They fail
 /// instead once the member has left a ping unacknowledged for `--command-timeout`.
-fn access_for_long_calls(arguments: &Arguments) -> Result<Access, CommandError> {
-    let mut access = connection::access(arguments)?;
+fn access_for_long_calls(connection: &Connection) -> Result<Access, CommandError> {
+    let mut access = connection.access()?;
     access.keepalive = access.keepalive.or(Some((KEEPALIVE_INTERVAL, access.timeout)));
     Ok(access)
-}
-
-/// Returns the first operand as `parse` reads it. The error says that `what` was expected.
-fn operand<T>(
-    arguments: &Arguments,
-    what: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<T, CommandError> {
-    let word = &arguments.operands[0];
-    parse(word).ok_or_else(|| CommandError::Syntax(format!("expected {what}, not {word:?}")))
 }

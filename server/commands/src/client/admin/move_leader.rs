@@ -2,35 +2,32 @@
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_proto::etcdserverpb as pb;
 
 use super::printer::Printer;
 use super::roster::{Roster, reach};
-use super::{PLAIN, with_session};
-use crate::common::arguments::Arguments;
+use super::{Call, PLAIN, with_session};
 use crate::common::choice::requiring_leader;
-use crate::common::command::{Command, Takes};
 use crate::common::output::CommandError;
 use crate::common::render::json;
 use crate::common::session::Session;
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "move-leader",
-    synopsis: "MEMBER [flags]",
-    summary: "Make another member the leader.",
-    about: "Transfer the leadership to the voter that has this hexadecimal id, name or peer URL. \
-            The endpoints need not include the leader, unless that is a witness.",
-    takes: Takes::Operands(&["member"]),
-    run,
-    ..PLAIN
-};
+/// Transfer the leadership to the voter that has this hexadecimal id, name or peer URL.
+///
+/// The endpoints need not include the leader, unless that is a witness.
+#[derive(Args)]
+pub struct MoveLeader {
+    member: String,
+    #[command(flatten)]
+    call: Call<PLAIN>,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let (leader, target_id, response) = with_session(arguments, async |session| {
+pub fn run(MoveLeader { member, call }: &MoveLeader, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let (leader, target_id, response) = with_session(&call.connection, async |session| {
         let roster = Roster::read(session).await?;
-        let target_id = roster.find(&arguments.operands[0])?.id;
+        let target_id = roster.find(member)?.id;
         let leader = turn_to_leader(session, &roster).await?;
         let request = pb::MoveLeaderRequest { target_id };
         let moving =

@@ -7,23 +7,15 @@ use std::io::{self, IsTerminal, Write};
 
 use kelson_proto::etcdserverpb::ResponseHeader;
 
-use crate::common::arguments::Arguments;
+use super::Call;
 use crate::common::output::CommandError;
 use crate::common::render::fields::Fields;
 use crate::common::render::json;
 use crate::common::render::table::table;
 use crate::common::render::text::for_terminal;
+use crate::common::values::Format;
 
-/// The values of `--write-out`.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Format {
-    Simple,
-    Json,
-    Fields,
-    Table,
-}
-
-/// Writes the result of one command. Create it before the call, so that a wrong format changes nothing.
+/// Writes the result of one command.
 pub(super) struct Printer<'a> {
     pub format: Format,
     is_hex: bool,
@@ -34,40 +26,9 @@ pub(super) struct Printer<'a> {
 type Written = Result<(), CommandError>;
 
 impl<'a> Printer<'a> {
-    /// Reads `--write-out` of a command with neither fields nor a table. `output` leads to standard output.
-    pub(super) fn new(arguments: &Arguments, output: &'a mut dyn Write) -> Result<Self, CommandError> {
-        Self::among(&["simple", "json"], arguments, output)
-    }
-
-    /// As [`Self::new`], for a command with fields.
-    pub(super) fn with_fields(
-        arguments: &Arguments,
-        output: &'a mut dyn Write,
-    ) -> Result<Self, CommandError> {
-        Self::among(&["simple", "json", "fields"], arguments, output)
-    }
-
-    /// As [`Self::new`], for a command with fields and a table.
-    pub(super) fn with_table(arguments: &Arguments, output: &'a mut dyn Write) -> Result<Self, CommandError> {
-        Self::among(&["simple", "json", "fields", "table"], arguments, output)
-    }
-
-    fn among(
-        formats: &[&'static str],
-        arguments: &Arguments,
-        output: &'a mut dyn Write,
-    ) -> Result<Self, CommandError> {
-        Ok(Self {
-            format: match arguments.choice("write-out", formats)? {
-                "simple" => Format::Simple,
-                "json" => Format::Json,
-                "fields" => Format::Fields,
-                _ => Format::Table,
-            },
-            is_hex: arguments.is_set("hex")?,
-            is_terminal: io::stdout().is_terminal(),
-            output,
-        })
+    /// `output` leads to standard output.
+    pub(super) fn new<const N: usize>(call: &Call<N>, output: &'a mut dyn Write) -> Self {
+        Self { format: call.write_out, is_hex: call.hex, is_terminal: io::stdout().is_terminal(), output }
     }
 
     /// Writes `text` and a line break, in any format.

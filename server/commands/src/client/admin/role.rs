@@ -3,80 +3,89 @@
 use std::io::Write;
 
 use bytes::Bytes;
+use clap::{Args, Subcommand};
 use kelson_proto::authpb::Permission;
 use kelson_proto::authpb::permission::Type;
 use kelson_proto::etcdserverpb as pb;
 
 use super::auth::ROOT;
 use super::printer::Printer;
-use super::{FIELDS_OUTPUT, WITH_FIELDS, change, read, with_session};
-use crate::client::keys::{FROM_KEY, KeyRange, PREFIX, ZERO, end_of_prefix};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::Flag;
+use super::{Call, WITH_FIELDS, change, read, with_session};
+use crate::client::keys::{KeyRange, Range, ZERO, end_of_prefix};
 use crate::common::output::CommandError;
 use crate::common::render::json;
 use crate::common::session::Session;
 
-/// The start of the declaration of a command that takes a role's name.
-const OF_ROLE: Command =
-    Command { synopsis: "ROLE [flags]", takes: Takes::Operands(&["role"]), ..WITH_FIELDS };
+/// Manage the roles and their permissions, as etcdctl does.
+#[derive(Subcommand)]
+pub enum Command {
+    /// Add a role without permissions.
+    Add(OfRole),
+    /// Delete a role, and take it from its users.
+    Delete(OfRole),
+    /// Print a role's permissions.
+    Get(OfRole),
+    /// List the roles.
+    List(Call<WITH_FIELDS>),
+    /// Let ROLE read or write KEY, or all keys from KEY up to but not including RANGE_END.
+    GrantPermission {
+        role: String,
+        #[arg(value_name = "read|write|readwrite", value_parser = permission)]
+        kind: Type,
+        #[command(flatten)]
+        range: Range,
+        #[command(flatten)]
+        call: Call<WITH_FIELDS>,
+    },
+    /// Take the permission for exactly this key or range from ROLE.
+    RevokePermission {
+        role: String,
+        #[command(flatten)]
+        range: Range,
+        #[command(flatten)]
+        call: Call<WITH_FIELDS>,
+    },
+}
 
-const PERMISSION_FLAGS: &[&[Flag]] = &[&[PREFIX, FROM_KEY], FIELDS_OUTPUT, connection::FLAGS];
+/// The arguments of a command about one role.
+#[derive(Args)]
+pub struct OfRole {
+    #[arg(value_name = "ROLE")]
+    name: String,
+    #[command(flatten)]
+    call: Call<WITH_FIELDS>,
+}
 
-#[rustfmt::skip]
-pub const GROUP: Command = Command {
-    name: "role",
-    summary: "Manage the roles and their permissions.",
-    about: "Manage the roles and their permissions, as etcdctl does.",
-    takes: Takes::Subcommand(&[
-        Command { name: "role add", summary: "Add a role without permissions.", run: add, ..OF_ROLE },
-        Command { name: "role delete", summary: "Delete a role, and take it from its users.", run: delete, ..OF_ROLE },
-        Command { name: "role get", summary: "Print a role's permissions.", run: get, ..OF_ROLE },
-        Command { name: "role list", summary: "List the roles.", run: list, ..WITH_FIELDS },
-        Command {
-            name: "role grant-permission",
-            synopsis: "ROLE read | write | readwrite KEY [RANGE_END] [flags]",
-            summary: "Let a role read or write a key, or a range of keys.",
-            about: "Let ROLE read or write KEY, or all keys from KEY up to but not including RANGE_END.",
-            takes: Takes::Between(3, 4, "a role, a permission, a key, and at most the end of a range"),
-            flags: PERMISSION_FLAGS,
-            run: grant,
-        },
-        Command {
-            name: "role revoke-permission",
-            synopsis: "ROLE KEY [RANGE_END] [flags]",
-            summary: "Take a permission from a role.",
-            about: "Take the permission for exactly this key or range from ROLE.",
-            takes: Takes::Between(2, 3, "a role, a key, and at most the end of a range"),
-            flags: PERMISSION_FLAGS,
-            run: revoke,
-        },
-    ]),
-    ..super::GROUP
-};
+pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+    match command {
+        Command::Add(arguments) => add(arguments, output),
+        Command::Delete(arguments) => delete(arguments, output),
+        Command::Get(arguments) => get(arguments, output),
+        Command::List(call) => list(call, output),
+        Command::GrantPermission { role, kind, range, call } => grant(role, *kind, range, call, output),
+        Command::RevokePermission { role, range, call } => revoke(role.clone(), range, call, output),
+    }
+}
 
-fn add(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let name = &arguments.operands[0];
+fn add(OfRole { name, call }: &OfRole, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
     let request = pb::AuthRoleAddRequest { name: name.clone() };
-    let response = change(arguments, async |client| client.auth().role_add(client.request(request)).await)?;
+    let response =
+        change(&call.connection, async |client| client.auth().role_add(client.request(request)).await)?;
     printer.confirmation(format!("Role {name} created"), response.header)
 }
 
-fn delete(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let name = &arguments.operands[0];
+fn delete(OfRole { name, call }: &OfRole, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
     let request = pb::AuthRoleDeleteRequest { role: name.clone() };
     let response =
-        change(arguments, async |client| client.auth().role_delete(client.request(request)).await)?;
+        change(&call.connection, async |client| client.auth().role_delete(client.request(request)).await)?;
     printer.confirmation(format!("Role {name} deleted"), response.header)
 }
 
-fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let list = read(arguments, async |client| {
+fn list(call: &Call<WITH_FIELDS>, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let list = read(&call.connection, async |client| {
         client.auth().role_list(client.request(pb::AuthRoleListRequest {})).await
     })?;
     let json = json::response(list.header, [("roles", json::strings(&list.roles))]);
@@ -85,9 +94,9 @@ fn list(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandErro
     })
 }
 
-fn get(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    with_session(arguments, async |session| show(session, &arguments.operands[0], &mut printer).await)
+fn get(OfRole { name, call }: &OfRole, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    with_session(&call.connection, async |session| show(session, name, &mut printer).await)
 }
 
 /// Reads the permissions of the role `name`, and prints them.
@@ -145,42 +154,52 @@ fn interval(key: &[u8], range_end: &Bytes) -> Vec<u8> {
     }
 }
 
-fn grant(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let name = &arguments.operands[0];
-    let kind = Type::from_str_name(&arguments.operands[1].to_uppercase())
-        .ok_or_else(|| CommandError::syntax("the permission must be read, write or readwrite"))?;
-    let KeyRange { key, range_end } = range(arguments, 2)?;
+fn grant(
+    name: &str,
+    kind: Type,
+    range: &Range,
+    call: &Call<WITH_FIELDS>,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let KeyRange { key, range_end } = permitted_keys(range)?;
     let request = pb::AuthRoleGrantPermissionRequest {
-        name: name.clone(),
+        name: name.to_owned(),
         perm: Some(Permission { perm_type: kind.into(), key, range_end }),
     };
-    let response =
-        change(arguments, async |client| client.auth().role_grant_permission(client.request(request)).await)?;
+    let response = change(&call.connection, async |client| {
+        client.auth().role_grant_permission(client.request(request)).await
+    })?;
     printer.confirmation(format!("Role {name} updated"), response.header)
 }
 
-fn revoke(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::with_fields(arguments, output)?;
-    let role = arguments.operands[0].clone();
-    let KeyRange { key, range_end } = range(arguments, 1)?;
-    let typed = &arguments.operand_bytes()[1][..];
+fn revoke(
+    role: String,
+    range: &Range,
+    call: &Call<WITH_FIELDS>,
+    output: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let mut printer = Printer::new(call, output);
+    let KeyRange { key, range_end } = permitted_keys(range)?;
+    let typed = &range.typed_key()[..];
     let subject = match range_end.is_empty() {
         true => [b"key ", typed].concat(),
         false => [&b"range "[..], &interval(typed, &range_end)].concat(),
     };
     let line = [&b"Permission of "[..], &subject, b" is revoked from role ", role.as_bytes()].concat();
     let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
-    let response = change(arguments, async |client| {
+    let response = change(&call.connection, async |client| {
         client.auth().role_revoke_permission(client.request(request)).await
     })?;
     printer.confirmation(line, response.header)
 }
 
-/// Reads `KEY [RANGE_END]` from the operands that begin at `first`, with `--prefix` and `--from-key`.
-fn range(arguments: &Arguments, first: usize) -> Result<KeyRange, CommandError> {
-    let operands = arguments.operand_bytes().split_off(first);
-    let range = KeyRange::new(operands, arguments.is_set("prefix")?, arguments.is_set("from-key")?)?;
+fn permission(text: &str) -> Result<Type, &'static str> {
+    Type::from_str_name(&text.to_uppercase()).ok_or("the permission must be read, write or readwrite")
+}
+
+fn permitted_keys(range: &Range) -> Result<KeyRange, CommandError> {
+    let range = range.keys()?;
     // A permission has no empty key. etcdctl makes it the smallest key, and drops RANGE_END.
     Ok(match range.key.is_empty() {
         true => KeyRange { key: ZERO, range_end: Bytes::new() },

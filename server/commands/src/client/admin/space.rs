@@ -4,62 +4,68 @@
 use std::io::Write;
 use std::time::Duration;
 
+use clap::Args;
 use kelson_proto::etcdserverpb as pb;
 use kelson_shared::base::key_text::printable;
 use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
-use super::targets::{CLUSTER, Targets, cause_at};
-use super::{PLAIN, access_for_long_calls, block_on, operand};
+use super::targets::{CLUSTER_HELP, Targets, cause_at};
+use super::{access_for_long_calls, block_on};
 use crate::client::keys::ZERO;
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection::{self, NamedEndpoint};
-use crate::common::flag::Flag;
+use crate::common::connection::Connection;
+use crate::common::connection::endpoint::NamedEndpoint;
 use crate::common::output::{CommandError, print, say};
 use crate::common::progress;
 use crate::common::render::text::go_duration;
 use crate::common::rpc_status::has_unknown_outcome;
 use crate::common::session::Session;
 
-#[rustfmt::skip]
-pub const COMPACT: Command = Command {
-    name: "compact",
-    synopsis: "REVISION | latest [flags]",
-    summary: "Discard the history before a revision.",
-    about: "Discard the history before REVISION, as etcdctl does. The keys keep their current values. \
-            `latest` stands for the current revision, and succeeds also if that has been compacted already.",
-    takes: Takes::Operands(&["revision"]),
-    flags: &[&[
-        Flag::switch("physical", "false", "Wait until the member has deleted that history, for as long as it responds to pings."),
-    ], connection::FLAGS],
-    run: compact,
-};
+/// Discard the history before REVISION, as etcdctl does.
+///
+/// The keys keep their current values. `latest` stands for the current revision, and succeeds also if that
+/// has been compacted already.
+#[derive(Args)]
+// The alias is etcdctl's full name.
+#[command(alias = "compaction", override_usage = "kelson compact (REVISION | latest) [flags]")]
+pub struct Compact {
+    #[arg(value_parser = parse_revision)]
+    revision: Revision,
+    /// Wait until the member has deleted that history, for as long as it responds to pings.
+    #[arg(long)]
+    physical: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-/// etcdctl's full name for [`COMPACT`].
-pub const COMPACTION: Command = Command { name: "compaction", summary: "", ..COMPACT };
+/// A revision, or `None` for `latest`. clap would take a field of type `Option` for an optional operand.
+type Revision = Option<i64>;
 
-#[rustfmt::skip]
-pub const DEFRAG: Command = Command {
-    name: "defrag",
-    summary: "Give the free space in each member's database back to its disk.",
-    about: "Defragment each endpoint, or with --cluster each member, one at a time. The command waits for as long as the member \
-            responds to pings, so it needs no longer --command-timeout.\n\
-            Kelson needs this only if you want disk space back and dbSize stays far above dbSizeInUse. The \
-            member keeps serving, and continues if the command is interrupted. An unreachable member is \
-            skipped.",
-    flags: &[&[CLUSTER], connection::FLAGS],
-    run: defragment,
-    ..PLAIN
-};
+fn parse_revision(text: &str) -> Result<Revision, &'static str> {
+    match text {
+        "latest" => Ok(None),
+        number => number.parse().map(Some).map_err(|_| "expected a revision or `latest`"),
+    }
+}
 
-fn compact(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let given = operand(arguments, "a revision or `latest`", |word| match word {
-        "latest" => Some(None),
-        number => number.parse::<i64>().ok().map(Some),
-    })?;
-    let physical = arguments.is_set("physical")?;
-    let access = access_for_long_calls(arguments)?;
+/// Give the free space in each member's database back to its disk.
+///
+/// Defragment each endpoint, or with --cluster each member, one at a time. The command waits for as long as
+/// the member responds to pings, so it needs no longer --command-timeout.
+///
+/// Kelson needs this only if you want disk space back and dbSize stays far above dbSizeInUse. The member
+/// keeps serving, and continues if the command is interrupted. An unreachable member is skipped.
+#[derive(Args)]
+pub struct Defragment {
+    #[arg(long, help = CLUSTER_HELP)]
+    cluster: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+pub fn compact(arguments: &Compact, output: &mut dyn Write) -> Result<(), CommandError> {
+    let Compact { revision: given, physical, .. } = *arguments;
+    let access = access_for_long_calls(&arguments.connection)?;
     let revision = block_on(async {
         let mut session = Session::open(&access).await?;
         let revision = match given {
@@ -88,10 +94,10 @@ async fn current_revision(session: &mut Session) -> Result<i64, CommandError> {
     Ok(reading.await?.header.unwrap_or_default().revision)
 }
 
-fn defragment(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let access = access_for_long_calls(arguments)?;
+pub fn defragment(arguments: &Defragment) -> Result<(), CommandError> {
+    let access = access_for_long_calls(&arguments.connection)?;
     block_on(async {
-        let targets = Targets::of(arguments, &access).await?;
+        let targets = Targets::of(&arguments.connection, &access, arguments.cluster).await?;
         for name in &targets.skipped {
             say(&format!(
                 "note: {} advertises no client URL; to defragment it, give its address in --endpoints\n",

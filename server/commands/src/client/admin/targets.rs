@@ -5,14 +5,14 @@ use kelson_shared::base::key_text::printable;
 use kelson_shared::rpc::client::{Access, Dialer};
 
 use super::roster::Roster;
-use crate::common::arguments::Arguments;
-use crate::common::connection::{self, NamedEndpoint};
-use crate::common::flag::Flag;
+use crate::common::connection::Connection;
+use crate::common::connection::endpoint::NamedEndpoint;
 use crate::common::output::CommandError;
 use crate::common::session::Session;
 
-#[rustfmt::skip]
-pub(super) const CLUSTER: Flag = Flag::switch("cluster", "false", "Use the client URLs of all members instead of the endpoints. A witness has none.");
+/// The help of `--cluster`.
+pub(super) const CLUSTER_HELP: &str =
+    "Use the client URLs of all members instead of the endpoints. A witness has none";
 
 /// The endpoints to call, and the means to reach them.
 pub(super) struct Targets {
@@ -23,12 +23,16 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    /// Reads [`CLUSTER`], and with that flag the member list.
-    pub(super) async fn of(arguments: &Arguments, access: &Access) -> Result<Self, CommandError> {
+    /// Reads the member list if `is_cluster`, which is `--cluster`.
+    pub(super) async fn of(
+        connection: &Connection,
+        access: &Access,
+        is_cluster: bool,
+    ) -> Result<Self, CommandError> {
         let mut targets =
             Self { endpoints: Vec::new(), skipped: Vec::new(), dialer: Dialer::for_grpc(access)? };
-        if !arguments.is_set("cluster")? {
-            targets.endpoints = connection::named_endpoints(arguments, access)?;
+        if !is_cluster {
+            targets.endpoints = connection.named_endpoints(access)?;
             return Ok(targets);
         }
         let mut session = Session::among(&targets.dialer, &access.endpoints).await?;

@@ -3,6 +3,7 @@
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_proto::etcdserverpb::RangeRequest;
 use kelson_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kelson_proto::mvccpb::KeyValue;
@@ -11,12 +12,9 @@ use kelson_shared::rpc::client::{Client, RESPONSE_BYTES_MAX};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::printer::{Format, Printer, decode};
-use super::{FROM_KEY, KeyRange, OUTPUT_FLAGS, PREFIX, number};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::Flag;
+use super::printer::{Format, Output, Printer, decode};
+use super::{KeyRange, Range, ReadConsistency, number};
+use crate::common::connection::Connection;
 use crate::common::output::CommandError;
 use crate::common::session::Session;
 
@@ -29,74 +27,91 @@ const PAGE_KEYS_MAX: i64 = 32_000;
 /// again with fewer keys.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "get",
-    synopsis: "KEY [RANGE_END] [flags]",
-    summary: "Print a key, or a range of keys.",
-    about: "Print KEY and its value, or all keys from KEY up to but not including RANGE_END, as etcdctl does.\n\
-         A large range is read in pages of up to 16 MiB, all at the same revision. If that revision is \
-         compacted meanwhile, the command fails after a part of its output.",
-    takes: Takes::Between(1, 2, "a key, and at most the end of a range"),
-    flags: &[&[
-        PREFIX,
-        FROM_KEY,
-        Flag::value("rev", "0", "Read at this revision; 0: the newest."),
-        Flag::value("limit", "0", "Print at most this many keys; 0: all."),
-        Flag::switch("keys-only", "false", "Leave out the values."),
-        Flag::switch("count-only", "false", "Print only the number of keys."),
-        Flag::switch("print-value-only", "false", "Leave out the keys."),
-        Flag::value("consistency", "l", "l: linearizable. s: serializable, which needs no quorum and may be stale."),
-        Flag::value("sort-by", "KEY", "KEY, CREATE, MODIFY, VERSION or VALUE."),
-        Flag::value("order", "", "ASCEND, the default, or DESCEND. Any order but ascending keys is read in one response."),
-    ], OUTPUT_FLAGS, connection::FLAGS],
-    run,
-};
+/// Print KEY and its value, or all keys from KEY up to but not including RANGE_END, as etcdctl does.
+///
+/// A large range is read in pages of up to 16 MiB, all at the same revision. If that revision is compacted
+/// meanwhile, the command fails after a part of its output.
+#[derive(Args)]
+pub struct Get {
+    #[command(flatten)]
+    range: Range,
+    /// Read at this revision; 0: the newest.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = number)]
+    rev: i64,
+    /// Print at most this many keys; 0: all.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = number)]
+    limit: i64,
+    /// Leave out the values.
+    #[arg(long)]
+    keys_only: bool,
+    /// Print only the number of keys.
+    #[arg(long)]
+    count_only: bool,
+    /// Leave out the keys.
+    #[arg(long)]
+    print_value_only: bool,
+    #[command(flatten)]
+    consistency: ReadConsistency,
+    /// KEY, CREATE, MODIFY, VERSION or VALUE.
+    #[arg(long, default_value = "KEY", value_name = "FIELD", value_parser = sort_target)]
+    sort_by: SortTarget,
+    /// ASCEND, the default, or DESCEND. Any order but ascending keys is read in one response.
+    #[arg(long, value_parser = sort_order)]
+    order: Option<SortOrder>,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
+pub fn run(arguments: &Get, output: &mut dyn Write) -> Result<(), CommandError> {
     let request = request(arguments)?;
-    let mut printer = Printer::new(arguments, output)?;
-    printer.omits_keys = arguments.is_set("print-value-only")?;
+    let mut printer = Printer::new(&arguments.output, output);
+    printer.omits_keys = arguments.print_value_only;
     if printer.omits_keys && printer.format != Format::Simple {
         return Err(CommandError::syntax("--print-value-only needs --write-out=simple"));
     }
-    let access = connection::access(arguments)?;
+    let access = arguments.connection.access()?;
     Runtime::new()?.block_on(async { list(Session::open(&access).await?, request, &mut printer).await })
 }
 
-fn request(arguments: &Arguments) -> Result<RangeRequest, CommandError> {
-    let KeyRange { key, range_end } = KeyRange::of(arguments)?;
-    let keys_only = arguments.is_set("keys-only")?;
-    let count_only = arguments.is_set("count-only")?;
-    if keys_only && count_only {
+fn request(arguments: &Get) -> Result<RangeRequest, CommandError> {
+    let KeyRange { key, range_end } = arguments.range.keys()?;
+    if arguments.keys_only && arguments.count_only {
         return Err(CommandError::syntax("--keys-only and --count-only exclude each other"));
     }
-    let order = arguments.typed("order", |text| match text.to_uppercase().as_str() {
+    Ok(RangeRequest {
+        key,
+        range_end,
+        limit: arguments.limit,
+        revision: arguments.rev,
+        sort_order: arguments.order.unwrap_or(SortOrder::None).into(),
+        sort_target: arguments.sort_by.into(),
+        serializable: arguments.consistency.is_serializable(),
+        keys_only: arguments.keys_only,
+        count_only: arguments.count_only,
+        ..RangeRequest::default()
+    })
+}
+
+fn sort_order(text: &str) -> Result<SortOrder, &'static str> {
+    match text.to_uppercase().as_str() {
         "" => Ok(SortOrder::None),
         "ASCEND" => Ok(SortOrder::Ascend),
         "DESCEND" => Ok(SortOrder::Descend),
-        _ => Err("expected ASCEND or DESCEND".to_owned()),
-    })?;
-    let target = arguments.required("sort-by", |text| match text.to_uppercase().as_str() {
+        _ => Err("expected ASCEND or DESCEND"),
+    }
+}
+
+fn sort_target(text: &str) -> Result<SortTarget, &'static str> {
+    match text.to_uppercase().as_str() {
         "KEY" => Ok(SortTarget::Key),
         "CREATE" => Ok(SortTarget::Create),
         "MODIFY" => Ok(SortTarget::Mod),
         "VERSION" => Ok(SortTarget::Version),
         "VALUE" => Ok(SortTarget::Value),
-        _ => Err("expected one of KEY, CREATE, MODIFY, VERSION, VALUE".to_owned()),
-    })?;
-    Ok(RangeRequest {
-        key,
-        range_end,
-        limit: number(arguments, "limit")?,
-        revision: number(arguments, "rev")?,
-        sort_order: order.unwrap_or(SortOrder::None).into(),
-        sort_target: target.into(),
-        serializable: arguments.choice("consistency", &["l", "s"])? == "s",
-        keys_only,
-        count_only,
-        ..RangeRequest::default()
-    })
+        _ => Err("expected one of KEY, CREATE, MODIFY, VERSION, VALUE"),
+    }
 }
 
 /// Prints what one response to `request` would hold.

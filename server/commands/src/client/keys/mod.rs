@@ -8,21 +8,60 @@ mod printer;
 pub mod watch;
 pub mod write;
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
 use bytes::Bytes;
+use clap::{Args, ValueEnum};
 use kelson_shared::config::flags::quantity;
 
-use crate::common::arguments::Arguments;
-use crate::common::flag::{ETCDCTL, Flag, WRITE_OUT};
 use crate::common::output::CommandError;
 
-#[rustfmt::skip]
-const OUTPUT_FLAGS: &[Flag] = &Flag::with_variables(ETCDCTL, [
-    WRITE_OUT.help("Output format: simple, json, fields or protobuf."),
-    Flag::switch("hex", "false", r"Print each byte of a key or value as \xNN."),
-]);
+/// `KEY [RANGE_END]`, and the flags that extend KEY to a range.
+#[derive(Args)]
+pub struct Range {
+    key: OsString,
+    range_end: Option<OsString>,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// KEY and all keys after it.
+    #[arg(long)]
+    from_key: bool,
+}
 
-pub(crate) const PREFIX: Flag = Flag::switch("prefix", "false", "All keys that begin with KEY.");
-pub(crate) const FROM_KEY: Flag = Flag::switch("from-key", "false", "KEY and all keys after it.");
+impl Range {
+    pub(crate) fn keys(&self) -> Result<KeyRange, CommandError> {
+        KeyRange::new(self.typed_key(), self.range_end.clone().map(bytes), self.prefix, self.from_key)
+    }
+
+    /// Returns KEY as the user has written it.
+    pub(crate) fn typed_key(&self) -> Bytes {
+        bytes(self.key.clone())
+    }
+}
+
+/// The flag of a read that may be stale.
+#[derive(Args)]
+pub struct ReadConsistency {
+    /// l: linearizable. s: serializable, which needs no quorum and may be stale.
+    #[arg(long, value_name = "l|s", default_value = "l", hide_possible_values = true)]
+    consistency: Consistency,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Consistency {
+    #[value(name = "l")]
+    Linearizable,
+    #[value(name = "s")]
+    Serializable,
+}
+
+impl ReadConsistency {
+    pub(crate) fn is_serializable(&self) -> bool {
+        self.consistency == Consistency::Serializable
+    }
+}
 
 /// The smallest key. As the end of a range, it means that the range has no end.
 pub(crate) const ZERO: Bytes = Bytes::from_static(b"\0");
@@ -36,22 +75,13 @@ pub(crate) struct KeyRange {
 }
 
 impl KeyRange {
-    /// Reads `KEY [RANGE_END]`, `--prefix` and `--from-key`.
-    fn of(arguments: &Arguments) -> Result<Self, CommandError> {
-        let is_prefix = arguments.is_set("prefix")?;
-        let is_from_key = arguments.is_set("from-key")?;
-        Self::new(arguments.operand_bytes(), is_prefix, is_from_key)
-    }
-
-    /// Returns the range of `operands`, which are `KEY [RANGE_END]`.
-    pub(crate) fn new(
-        operands: Vec<Vec<u8>>,
+    fn new(
+        key: Bytes,
+        range_end: Option<Bytes>,
         is_prefix: bool,
         is_from_key: bool,
     ) -> Result<Self, CommandError> {
-        let mut operands = operands.into_iter().map(Bytes::from);
-        let key = operands.next().unwrap_or_default();
-        let (key, range_end) = match (operands.next(), is_prefix, is_from_key) {
+        let (key, range_end) = match (range_end, is_prefix, is_from_key) {
             (end, false, false) => (key, end.unwrap_or_default()),
             (None, true, true) => {
                 return Err(CommandError::syntax("--prefix and --from-key exclude each other"));
@@ -76,10 +106,19 @@ pub(crate) fn end_of_prefix(prefix: &[u8]) -> Bytes {
     }
 }
 
-/// Returns the value of a flag that is a revision or a limit. As for etcdctl, a negative one is the same
-/// as 0.
-fn number(arguments: &Arguments, name: &str) -> Result<i64, CommandError> {
-    Ok(arguments.required(name, quantity::integer)?.max(0))
+/// Returns the bytes of an operand, because a key or a value need not be UTF-8.
+fn bytes(operand: OsString) -> Bytes {
+    operand.into_vec().into()
+}
+
+/// Parses a revision or a limit. As for etcdctl, a negative one is the same as 0.
+fn number(text: &str) -> Result<i64, String> {
+    Ok(quantity::integer(text)?.max(0))
+}
+
+/// Parses the id of a lease.
+pub(crate) fn lease_id(text: &str) -> Result<i64, &'static str> {
+    i64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal id, such as 694d77aa9e38260f")
 }
 
 #[cfg(test)]
@@ -94,7 +133,7 @@ mod tests {
             (b"\xff", b"\xff", b"\0"),
             (b"", b"\0", b"\0"),
         ] {
-            let range = KeyRange::new(vec![prefix.to_vec()], true, false).unwrap();
+            let range = KeyRange::new(prefix.to_vec().into(), None, true, false).unwrap();
             assert_eq!((&range.key[..], &range.range_end[..]), (key, range_end));
         }
     }

@@ -7,6 +7,7 @@ use std::io::{self, IsTerminal, Write};
 
 use anyhow::Context;
 use bytes::Bytes;
+use clap::{Args, ValueEnum};
 use kelson_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, WatchResponse,
 };
@@ -14,14 +15,24 @@ use kelson_proto::mvccpb::event::EventType;
 use kelson_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 
-use crate::common::arguments::Arguments;
 use crate::common::output::CommandError;
 use crate::common::render::fields::Fields;
 use crate::common::render::json::{self, base64, object};
 use crate::common::render::text::{for_terminal, go_quoted, hex_escaped};
 
+/// The flags that choose the output.
+#[derive(Args)]
+pub(super) struct Output {
+    /// Output format.
+    #[arg(short, long, env = "ETCDCTL_WRITE_OUT", value_name = "FORMAT", default_value = "simple")]
+    write_out: Format,
+    /// Print each byte of a key or value as \xNN.
+    #[arg(long, env = "ETCDCTL_HEX")]
+    hex: bool,
+}
+
 /// The values of `--write-out`.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub(super) enum Format {
     Simple,
     Json,
@@ -49,21 +60,16 @@ pub(super) fn decode<T: Message + Default>(bytes: &Bytes) -> anyhow::Result<T> {
 }
 
 impl<'a> Printer<'a> {
-    /// Reads `--write-out` and `--hex`. `output` leads to standard output.
-    pub(super) fn new(arguments: &Arguments, output: &'a mut dyn Write) -> Result<Self, CommandError> {
-        Ok(Self {
-            format: match arguments.choice("write-out", &["simple", "json", "fields", "protobuf"])? {
-                "simple" => Format::Simple,
-                "json" => Format::Json,
-                "fields" => Format::Fields,
-                _ => Format::Protobuf,
-            },
+    /// `output` leads to standard output.
+    pub(super) fn new(flags: &Output, output: &'a mut dyn Write) -> Self {
+        Self {
+            format: flags.write_out,
             omits_keys: false,
-            is_hex: arguments.is_set("hex")?,
+            is_hex: flags.hex,
             is_terminal: io::stdout().is_terminal(),
             is_in_array: false,
             output,
-        })
+        }
     }
 
     pub(super) fn put(&mut self, response: &PutResponse) -> Written {

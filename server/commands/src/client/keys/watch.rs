@@ -3,9 +3,11 @@
 //! When its member fails, freezes or loses the leader, the watch resumes at the next revision on any
 //! endpoint. It ends with an error rather than skip a change.
 
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::time::Duration;
 
+use clap::Args;
 use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb::watch_client::WatchClient;
 use kelson_proto::etcdserverpb::watch_request::RequestUnion;
@@ -18,13 +20,10 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::printer::{Printer, decode};
-use super::{KeyRange, OUTPUT_FLAGS, PREFIX, number};
-use crate::common::arguments::Arguments;
+use super::printer::{Output, Printer, decode};
+use super::{KeyRange, bytes, number};
 use crate::common::choice::requiring_leader;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::Flag;
+use crate::common::connection::Connection;
 use crate::common::output::{CommandError, say};
 use crate::common::rpc_status::{is_about_token, is_transient};
 use crate::common::session::{KEEPALIVE_INTERVAL, NoSession, RETRY_PAUSE, Session};
@@ -33,46 +32,58 @@ use crate::common::session::{KEEPALIVE_INTERVAL, NoSession, RETRY_PAUSE, Session
 /// Source: etcdctl.
 const KEEPALIVE_DEFAULT: (Duration, Duration) = (KEEPALIVE_INTERVAL, Duration::from_secs(6));
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "watch",
-    synopsis: "KEY [RANGE_END] [flags]",
-    summary: "Print the changes of a key, or of a range of keys.",
-    about: "Print each change of KEY, or of the keys from KEY up to but not including RANGE_END, as etcdctl does. \
-            If its member fails, the watch resumes on another endpoint without a gap.\n\
-            Without operands, it reads ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.\n\
-         It takes up to 16 s to notice a frozen member. The command fails if the next revision has been \
-         compacted, or if the cluster has been replaced.",
-    takes: Takes::Between(0, usize::MAX, ""),
-    flags: &[&[
-        PREFIX,
-        Flag::value("rev", "0", "Begin with the changes of this revision; 0: with the next change."),
-        Flag::switch("prev-kv", "false", "Also print the previous value."),
-        Flag::switch("progress-notify", "false", "Also print the member's periodic notifications of its revision."),
-    ], OUTPUT_FLAGS, connection::FLAGS],
-    run,
-};
+/// Print each change of KEY, or of the keys from KEY up to but not including RANGE_END, as etcdctl does.
+///
+/// If its member fails, the watch resumes on another endpoint without a gap.
+///
+/// Without operands, it reads ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.
+///
+/// It takes up to 16 s to notice a frozen member. The command fails if the next revision has been compacted,
+/// or if the cluster has been replaced.
+#[derive(Args)]
+pub struct Watch {
+    key: Option<OsString>,
+    range_end: Option<OsString>,
+    /// What etcdctl would run for each change.
+    #[arg(last = true, hide = true)]
+    command: Vec<OsString>,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// Begin with the changes of this revision; 0: with the next change.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = number)]
+    rev: i64,
+    /// Also print the previous value.
+    #[arg(long)]
+    prev_kv: bool,
+    /// Also print the member's periodic notifications of its revision.
+    #[arg(long)]
+    progress_notify: bool,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let KeyRange { key, range_end } =
-        KeyRange::new(operands(arguments)?, arguments.is_set("prefix")?, false)?;
+pub fn run(arguments: &Watch, output: &mut dyn Write) -> Result<(), CommandError> {
+    let KeyRange { key, range_end } = keys(arguments)?;
     let mut watcher = Watcher {
         request: WatchCreateRequest {
             key,
             range_end,
-            start_revision: number(arguments, "rev")?,
-            prev_kv: arguments.is_set("prev-kv")?,
+            start_revision: arguments.rev,
+            prev_kv: arguments.prev_kv,
             // Progress notifications keep the revision at which an idle watch resumes ahead of compaction.
             progress_notify: true,
             ..WatchCreateRequest::default()
         },
-        shows_progress: arguments.is_set("progress-notify")?,
+        shows_progress: arguments.progress_notify,
         cluster_id: None,
         is_interrupted: false,
-        printer: Printer::new(arguments, output)?,
+        printer: Printer::new(&arguments.output, output),
     };
-    let mut access = connection::access(arguments)?;
-    if arguments.supplied("keepalive-time").is_none() {
+    let mut access = arguments.connection.access()?;
+    if !arguments.connection.sets_keepalive() {
         access.keepalive = Some(KEEPALIVE_DEFAULT);
     }
     Runtime::new()?.block_on(async {
@@ -84,19 +95,16 @@ fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     })
 }
 
-fn operands(arguments: &Arguments) -> Result<Vec<Vec<u8>>, CommandError> {
-    if arguments.has_dashes {
+fn keys(arguments: &Watch) -> Result<KeyRange, CommandError> {
+    if !arguments.command.is_empty() {
         return Err(CommandError::syntax("it runs no command after --; `etcdctl watch` does that"));
     }
-    let mut operands = arguments.operand_bytes();
-    if operands.is_empty() {
-        let variables = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"].into_iter();
-        operands.extend(variables.map_while(|name| Some(arguments.variable(name)?.into())));
-    }
-    match operands.len() {
-        1 | 2 => Ok(operands),
-        _ => Err(CommandError::syntax("it requires a key, and at most the end of a range")),
-    }
+    let (key, range_end) = match &arguments.key {
+        Some(key) => (Some(key.clone()), arguments.range_end.clone()),
+        None => (std::env::var_os("ETCDCTL_WATCH_KEY"), std::env::var_os("ETCDCTL_WATCH_RANGE_END")),
+    };
+    let key = key.ok_or_else(|| CommandError::syntax("it requires KEY [RANGE_END]"))?;
+    KeyRange::new(bytes(key), range_end.map(bytes), arguments.prefix, false)
 }
 
 /// Resolves when the reader of standard output has gone away, so that `kelson watch k | head` does not wait

@@ -1,77 +1,81 @@
 //! `kelson put` and `kelson del`. Neither sends its request twice, because a request that has failed may
 //! still take effect.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
 
+use clap::Args;
 use kelson_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use kelson_shared::base::key_text::bounded;
 use kelson_shared::base::runtime::Runtime;
 use kelson_shared::rpc::client::Client;
 
-use super::printer::Printer;
-use super::{FROM_KEY, KeyRange, OUTPUT_FLAGS, PREFIX};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::Flag;
+use super::printer::{Output, Printer};
+use super::{KeyRange, Range, bytes, lease_id};
+use crate::common::connection::Connection;
 use crate::common::output::{CommandError, say};
 use crate::common::session::Session;
 
 /// Most bytes that are read as a value. By default, a member accepts 1.5 MiB.
 const VALUE_BYTES_MAX: usize = 128 << 20;
 
-#[rustfmt::skip]
-pub const PUT: Command = Command {
-    name: "put",
-    synopsis: "KEY [VALUE] [flags]",
-    summary: "Write a key.",
-    about: "Set KEY to VALUE, or to all of standard input, as etcdctl does. Put -- before a key or value that begins with a dash.",
-    takes: Takes::Between(1, 2, "a key, and at most one value"),
-    flags: &[&[
-        Flag::value("lease", "0", "Attach the key to the lease with this hexadecimal id."),
-        Flag::switch("prev-kv", "false", "Also print the previous value."),
-        Flag::switch("ignore-value", "false", "Keep the key's value."),
-        Flag::switch("ignore-lease", "false", "Keep the key's lease."),
-    ], OUTPUT_FLAGS, connection::FLAGS],
-    run: put,
-};
+/// Set KEY to VALUE, or to all of standard input, as etcdctl does.
+///
+/// Put -- before a key or value that begins with a dash.
+#[derive(Args)]
+pub struct Put {
+    key: OsString,
+    value: Option<OsString>,
+    /// Attach the key to the lease with this hexadecimal id.
+    #[arg(long, default_value = "0", value_name = "ID", value_parser = lease_id)]
+    lease: i64,
+    /// Also print the previous value.
+    #[arg(long)]
+    prev_kv: bool,
+    /// Keep the key's value.
+    #[arg(long)]
+    ignore_value: bool,
+    /// Keep the key's lease.
+    #[arg(long)]
+    ignore_lease: bool,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-#[rustfmt::skip]
-pub const DELETE: Command = Command {
-    name: "del",
-    synopsis: "KEY [RANGE_END] [flags]",
-    summary: "Delete a key, or a range of keys.",
-    about: "Delete KEY, or with --range all keys from KEY up to but not including RANGE_END, and print their number.",
-    takes: Takes::Between(1, 2, "a key, and at most the end of a range"),
-    flags: &[&[
-        PREFIX,
-        FROM_KEY,
-        Flag::switch("prev-kv", "false", "Also print the deleted keys and values."),
-        Flag::switch("range", "false", "All keys from KEY up to RANGE_END. Without this flag, a RANGE_END is refused."),
-    ], OUTPUT_FLAGS, connection::FLAGS],
-    run: delete,
-};
+/// Delete KEY, or with --range all keys from KEY up to but not including RANGE_END, and print their number.
+#[derive(Args)]
+pub struct Delete {
+    #[command(flatten)]
+    keys: Range,
+    /// Also print the deleted keys and values.
+    #[arg(long)]
+    prev_kv: bool,
+    /// All keys from KEY up to RANGE_END. Without this flag, a RANGE_END is refused.
+    #[arg(long)]
+    range: bool,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    connection: Connection,
+}
 
-fn put(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let mut operands = arguments.operand_bytes().into_iter();
-    let ignore_value = arguments.is_set("ignore-value")?;
+pub fn put(arguments: &Put, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(&arguments.output, output);
     let request = PutRequest {
-        key: operands.next().unwrap_or_default().into(),
-        lease: arguments.required("lease", |text| {
-            i64::from_str_radix(text, 16)
-                .map_err(|_| "expected a hexadecimal id, such as 694d77aa9e38260f".to_owned())
-        })?,
-        prev_kv: arguments.is_set("prev-kv")?,
-        ignore_value,
-        ignore_lease: arguments.is_set("ignore-lease")?,
-        value: match (operands.next(), ignore_value) {
+        key: bytes(arguments.key.clone()),
+        lease: arguments.lease,
+        prev_kv: arguments.prev_kv,
+        ignore_value: arguments.ignore_value,
+        ignore_lease: arguments.ignore_lease,
+        value: match (arguments.value.clone(), arguments.ignore_value) {
             (Some(_), true) => return Err(CommandError::syntax("--ignore-value takes no value")),
-            (None, false) => read_value(arguments)?.into(),
-            (value, _) => value.unwrap_or_default().into(),
+            (None, false) => read_value(&arguments.connection)?.into(),
+            (value, _) => bytes(value.unwrap_or_default()),
         },
     };
-    let access = connection::access(arguments)?;
+    let access = arguments.connection.access()?;
     let response = Runtime::new()?.block_on(async {
         let put = async |client: &Client| client.kv().put(client.request(request)).await;
         Ok::<_, CommandError>(Session::open(&access).await?.change(put).await?)
@@ -79,10 +83,10 @@ fn put(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError
     printer.put(&response)
 }
 
-fn read_value(arguments: &Arguments) -> Result<Vec<u8>, CommandError> {
+fn read_value(connection: &Connection) -> Result<Vec<u8>, CommandError> {
     if io::stdin().is_terminal() {
         say("Type the value, and end it with Ctrl-D.\n");
-    } else if connection::reads_password(arguments) {
+    } else if connection.reads_password() {
         return Err(CommandError::syntax(
             "standard input cannot hold both the value and the password; set ETCDCTL_PASSWORD",
         ));
@@ -99,12 +103,12 @@ fn read_value(arguments: &Arguments) -> Result<Vec<u8>, CommandError> {
     }
 }
 
-fn delete(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let mut printer = Printer::new(arguments, output)?;
-    let KeyRange { key, range_end } = KeyRange::of(arguments)?;
-    let request = DeleteRangeRequest { key, range_end, prev_kv: arguments.is_set("prev-kv")? };
+pub fn delete(arguments: &Delete, output: &mut dyn Write) -> Result<(), CommandError> {
+    let mut printer = Printer::new(&arguments.output, output);
+    let KeyRange { key, range_end } = arguments.keys.keys()?;
+    let request = DeleteRangeRequest { key, range_end, prev_kv: arguments.prev_kv };
     // A script or xargs writes two keys in the same way.
-    if !arguments.is_set("range")? && arguments.operands.len() == 2 && !request.range_end.is_empty() {
+    if !arguments.range && arguments.keys.range_end.is_some() && !request.range_end.is_empty() {
         return Err(CommandError::Syntax(format!(
             "this would delete every key from \"{}\" up to \"{}\". If you mean that, add --range; to delete two keys, run the \
              command for each",
@@ -112,7 +116,7 @@ fn delete(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandEr
             bounded(&request.range_end)
         )));
     }
-    let access = connection::access(arguments)?;
+    let access = arguments.connection.access()?;
     let response = Runtime::new()?.block_on(async {
         let delete = async |client: &Client| client.kv().delete_range(client.request(request)).await;
         Ok::<_, CommandError>(Session::open(&access).await?.change(delete).await?)

@@ -18,7 +18,7 @@ use kelson_shared::status::report::{Failure, Login, Problem, Report, Session};
 use kelson_shared::status::wait::Wait;
 use parking_lot::Mutex;
 
-use crate::common::connection::{
+use crate::common::connection::failure::{
     CA_REMEDY, certificate_advice, is_tls_failure, setup_mistake, untrusted_issuer,
 };
 

@@ -14,53 +14,56 @@ mod text;
 
 use std::io::Write;
 
+use clap::Args;
 use kelson_shared::base::escape::json_for_terminal;
 use kelson_shared::base::runtime::Runtime;
 
 use self::client::{Reports, parse};
-use crate::common::arguments::{Arguments, plain};
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
-use crate::common::flag::{ETCDCTL, Flag, PREFIX, WRITE_OUT};
+use crate::common::connection::Connection;
 use crate::common::output::CommandError;
+use crate::common::values::{Format, port};
 
-#[rustfmt::skip]
-pub const COMMAND: Command = Command {
-    name: "status",
-    synopsis: "[flags]",
-    summary: "Show the status of a running member, or serve its status page on loopback.",
-    about: "Print the status page's data of the first endpoint that responds, with the heaviest clients and reads of all members. With auth enabled, this needs the root role.\n\
-         The exit status is 0 even if the report lists problems. A member with --listen-client-http-urls \
-         serves the report only on those URLs.",
-    takes: Takes::Operands(&[]),
-    flags: &[&Flag::with_variables(ETCDCTL, [
-        PREFIX.help(r"Break down the keys, writes and reads below this prefix. \xNN stands for any byte."),
-        WRITE_OUT,
-    ]), &[
-        Flag::switch("serve", "false", "Serve the page on 127.0.0.1 with these credentials, until Ctrl-C."),
-        Flag::value("port", "0", "The port for --serve; 0: a free one."),
-    ], connection::FLAGS],
-    run,
-};
+/// Print the status page's data of the first endpoint that responds, with the heaviest clients and reads of
+/// all members.
+///
+/// With auth enabled, this needs the root role.
+///
+/// The exit status is 0 even if the report lists problems. A member with --listen-client-http-urls serves the
+/// report only on those URLs.
+#[derive(Args)]
+pub struct Status {
+    /// Break down the keys, writes and reads below this prefix. \xNN stands for any byte.
+    #[arg(long, env = "ETCDCTL_PREFIX")]
+    prefix: Option<String>,
+    /// Output format. table is the same as simple.
+    #[arg(short, long, env = "ETCDCTL_WRITE_OUT", value_name = "FORMAT", default_value = "simple")]
+    #[arg(value_parser = Format::among(&[Format::Simple, Format::Json, Format::Table]))]
+    write_out: Format,
+    /// Serve the page on 127.0.0.1 with these credentials, until Ctrl-C.
+    #[arg(long)]
+    serve: bool,
+    /// The port for --serve; 0: a free one.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = port)]
+    port: u16,
+    #[command(flatten)]
+    connection: Connection,
+}
 
 /// Succeeds if it has printed a report, whatever that says.
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let is_json = arguments.choice("write-out", &["simple", "json", "table"])? == "json";
-    let serves = arguments.is_set("serve")?;
-    let port = arguments.required("port", plain)?;
-    if port != 0 && !serves {
+pub fn run(arguments: &Status, output: &mut dyn Write) -> Result<(), CommandError> {
+    if arguments.port != 0 && !arguments.serve {
         return Err(CommandError::syntax("--port needs --serve"));
     }
-    let reports = Reports::new(&connection::access(arguments)?)?;
+    let reports = Reports::new(&arguments.connection.access()?)?;
     let runtime = Runtime::new()?;
-    if serves {
-        return runtime.block_on(serve::serve(reports, port));
+    if arguments.serve {
+        return runtime.block_on(serve::serve(reports, arguments.port));
     }
-    let prefix = arguments.text("prefix").unwrap_or_default();
+    let prefix = arguments.prefix.as_deref().unwrap_or_default();
     let json = runtime.block_on(reports.first(prefix))?;
     let report = parse(&json)?;
     let loads = runtime.block_on(load::of_all(&reports, &report, prefix));
-    let printed = match is_json {
+    let printed = match arguments.write_out == Format::Json {
         true => json_with_loads(&json, &loads)?,
         false => text::render(&report, &loads),
     };

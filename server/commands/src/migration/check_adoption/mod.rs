@@ -10,11 +10,13 @@ pub mod hashes;
 mod members;
 mod peer;
 
+use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::Args;
 use kelson_migration::adoption;
 use kelson_migration::adoption::{Source, V2_KEYS};
 use kelson_migration::shadow_dir::ShadowDir;
@@ -33,9 +35,8 @@ use serde::{Deserialize, Serialize};
 
 use self::members::MemberFindings;
 pub use self::peer::Hash;
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
 use crate::common::output::{CommandError, print};
+use crate::common::values::{environment, text};
 
 /// The checks of a start that only the member's own code can make. Each returns why the start would fail.
 #[derive(Clone, Copy)]
@@ -44,17 +45,18 @@ pub struct StartChecks {
     pub data_directory: fn(&Config) -> Option<String>,
 }
 
-pub const COMMAND: Command = Command {
-    name: "check-adoption",
-    synopsis: "[etcd's flags]",
-    summary: "Report what would stop the move of a running etcd member.",
-    about: "Report what would stop Kelson from taking the place of this etcd member: flags, certificates, data, members, their \
-            hashes and free space. It also lists the software that each member runs. Run it as etcd's user, with etcd's flags, ETCD_ variables or --config-file, while etcd serves. It \
-            changes nothing, and exits 1 if it finds a problem. With --shadow-dir, it checks that copy too.",
-    takes: Takes::Words,
-    flags: &[],
-    ..Command::GROUP
-};
+/// Report what would stop Kelson from taking the place of this etcd member: flags, certificates, data,
+/// members, their hashes and free space.
+///
+/// It also lists the software that each member runs. Run it as etcd's user, with etcd's flags, ETCD_
+/// variables or --config-file, while etcd serves. It changes nothing, and exits 1 if it finds a problem. With
+/// --shadow-dir, it checks that copy too.
+#[derive(Args)]
+#[command(override_usage = "kelson check-adoption [etcd's flags]")]
+pub struct CheckAdoption {
+    #[arg(allow_hyphen_values = true)]
+    flags: Vec<OsString>,
+}
 
 /// Free space that an adoption needs besides the size of etcd's database, in bytes: two WAL segments and a
 /// margin.
@@ -105,10 +107,10 @@ struct Report {
     notes: Vec<String>,
 }
 
-pub fn run(arguments: &Arguments, start: StartChecks) -> Result<(), CommandError> {
+pub fn run(arguments: &CheckAdoption, start: StartChecks) -> Result<(), CommandError> {
     let compares_hashes = true;
-    let Report { findings, auth_warning, notes, .. } =
-        check(&arguments.operands, &arguments.environment, compares_hashes, start);
+    let flags: Vec<_> = arguments.flags.iter().cloned().map(text).collect();
+    let Report { findings, auth_warning, notes, .. } = check(&flags, &environment(), compares_hashes, start);
 
     for note in notes {
         print(&format!("{}\n", printable(&note)))?;

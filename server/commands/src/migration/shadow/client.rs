@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::outcome::Interruption;
-use crate::common::connection::ca_mistake;
+use crate::common::connection::failure::ca_mistake;
 
 /// Largest response that is read, in bytes. etcd splits events at its request limit, and a range asks for few
 /// keys.

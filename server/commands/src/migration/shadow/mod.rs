@@ -40,26 +40,12 @@ use tokio_util::sync::CancellationToken;
 use self::client::Etcd;
 use self::metrics::{Metrics, Phase};
 use self::options::Options;
+pub use self::options::Shadow;
 pub use self::outcome::{EVENTS_VARIABLE, Event};
-use crate::common::command::{Command, Takes};
-use crate::common::connection;
 use crate::common::output::CommandError;
 
-pub const COMMAND: Command = Command {
-    name: "shadow",
-    synopsis: "--etcd-data-dir DIR --data-dir DIR [flags]",
-    summary: "Follow a running etcd member, and compare Kelson's results with its.",
-    about: "Follow a running etcd member, replay its log into a Kelson store, and compare the two. It only reads from \
-            etcd, at the endpoint that is this member's. With auth enabled, this needs the root role.\n\
-            Exits with 0 after SIGTERM or SIGINT, and with 1 at a difference or an error.\n\
-         The shadow resumes after a restart, and takes a new snapshot if it cannot follow the log. To \
-         start over, delete its directory. The metrics kelson_shadow_* include its lag.",
-    takes: Takes::Operands(&[]),
-    flags: &[options::FLAGS, connection::FLAGS],
-    run: |arguments, _| shadow(Options::of(arguments)?),
-};
-
-fn shadow(options: Options) -> Result<(), CommandError> {
+pub fn run(arguments: &Shadow) -> Result<(), CommandError> {
+    let options = Options::of(arguments)?;
     // If root runs the command, new files get the same owner as the existing copy.
     if let Ok(copy_metadata) = options.data_dir.join("copy").symlink_metadata() {
         owner::follow(&copy_metadata);

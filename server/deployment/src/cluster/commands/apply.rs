@@ -1,12 +1,11 @@
 //! `kelson cluster apply` and `upgrade`, and the two forms of `apply` behind a directory's scripts `start`
 //! and `push`.
 
-use std::io::Write;
-
 use anyhow::anyhow;
+use clap::Args;
 
-use super::settings::{SET, parse_setting};
-use super::shared::{self, BINARY, CONNECTION, CONSENT};
+use super::settings::parse_setting;
+use super::shared::{self, ClusterFlags, ConsentFlags};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::destinations::{ARCHIVE_URL, BACKUP_DIR};
 use crate::cluster::desired::{DesiredMember, Layout, MemberLocation, Scope};
@@ -17,73 +16,75 @@ use crate::setup::backup_key::RECIPIENT;
 use crate::setup::directory::Directory;
 use crate::setup::trust_log::{self, Change};
 use crate::setup::{env_file, environment};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
-#[rustfmt::skip]
-pub(super) const APPLY: Command = Command {
-    name: "cluster apply",
-    synopsis: "DIR [flags]",
-    summary: "Install and start a cluster, or deploy changes from its directory.",
-    about: "Install the binary, the service, the certificates and the settings on each host, and start the \
-         members that are down. Restart the members that differ from the cluster directory or from their \
-         installed binary, one at a time and the leader last.\n\
-         A member is stopped only while the other healthy members are a quorum. If a member fails after a \
-         change, or can no longer back up, its settings are rolled back.\n\
-         Each changed backup destination is tested from the hosts before the first restart. Afterwards, a \
-         backup counts as broken if the archive reports an error for 10 s, or if the first scheduled \
-         backup in a new directory fails. An archive that was already failing does not block other \
-         changes. If no member is left running with a new value, the old one is restored in DIR too.\n\
-         The kelson.env files have the syntax of systemd's EnvironmentFile=, and replace the Debian \
-         package's kelson.yaml. A host that already has Kelson keeps its binary.",
-    takes: Takes::Operands(&["directory"]),
-    flags: &[&[SET], CONSENT, CONNECTION],
-    run: apply,
-};
+/// Install and start a cluster, or deploy changes from its directory.
+///
+/// Install the binary, the service, the certificates and the settings on each host, and start the members
+/// that are down. Restart the members that differ from the cluster directory or from their installed binary,
+/// one at a time and the leader last.
+///
+/// A member is stopped only while the other healthy members are a quorum. If a member fails after a change,
+/// or can no longer back up, its settings are rolled back.
+///
+/// Each changed backup destination is tested from the hosts before the first restart. Afterwards, a backup
+/// counts as broken if the archive reports an error for 10 s, or if the first scheduled backup in a new
+/// directory fails. An archive that was already failing does not block other changes. If no member is left
+/// running with a new value, the old one is restored in DIR too.
+///
+/// The kelson.env files have the syntax of systemd's EnvironmentFile=, and replace the Debian package's
+/// kelson.yaml. A host that already has Kelson keeps its binary.
+#[derive(Args)]
+pub struct Apply {
+    /// First set this variable in each member's kelson.env. An empty value deletes the variable.
+    /// The flag can be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    set: Vec<String>,
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
 
-#[rustfmt::skip]
-pub(super) const UPGRADE: Command = Command {
-    name: "cluster upgrade",
-    synopsis: "DIR [flags]",
-    summary: "Install this binary on the hosts, one member at a time.",
-    about: "Upload this binary to all hosts, and then restart the members with it, one at a time. No setting \
-         is changed. If Kelson was installed from a package, upgrade the package on each host and run \
-         `kelson cluster restart` instead.",
-    takes: Takes::Operands(&["directory"]),
-    flags: &[&[BINARY.help("The kelson binary to install; by default the running one.")], CONSENT, CONNECTION],
-    run: upgrade,
-};
+/// Upload this binary to all hosts, and then restart the members with it, one at a time.
+///
+/// No setting is changed. If Kelson was installed from a package, upgrade the package on each host and run
+/// `kelson cluster restart` instead.
+#[derive(Args)]
+pub struct Upgrade {
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
 
-#[rustfmt::skip]
-pub(super) const START: Command = Command {
-    name: "cluster start",
-    synopsis: "DIR",
-    summary: "",
-    about: "What DIR/start runs: `kelson cluster apply --yes`, except that no running member is restarted.",
-    takes: Takes::Operands(&["directory"]),
-    flags: &[CONNECTION],
-    run: start,
-};
+/// What DIR/start runs: `kelson cluster apply --yes`, except that no running member is restarted.
+#[derive(Args)]
+#[command(hide = true)]
+pub struct Start {
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
 
-#[rustfmt::skip]
-pub(super) const PUSH: Command = Command {
-    name: "cluster push",
-    synopsis: "DIR [--restart] [NAME[=ADDRESS]...]",
-    summary: "",
-    about: "What DIR/push runs: deploy the files to all members, or to the named ones, without asking for \
-         confirmation. ADDRESS is the SSH address of that member's host.",
-    takes: Takes::Between(1, usize::MAX, "a directory"),
-    flags: &[&[Flag::switch("restart", "false", "Also restart those members, one at a time.")], CONNECTION],
-    run: push,
-};
+/// What DIR/push runs: deploy the files to all members, or to the named ones, without asking for
+/// confirmation. ADDRESS is the SSH address of that member's host.
+#[derive(Args)]
+#[command(hide = true)]
+pub struct Push {
+    /// Also restart those members, one at a time.
+    #[arg(long)]
+    restart: bool,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    #[arg(value_name = "NAME[=ADDRESS]")]
+    members: Vec<String>,
+}
 
-fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut directory = shared::open(arguments)?;
+pub(super) fn apply(arguments: &Apply) -> Result<(), CommandError> {
+    let mut directory = arguments.cluster.open()?;
     let locations = Layout::locations(&directory)?;
     let mut assignments = Vec::new();
-    for assignment in arguments.all_given("set") {
+    for assignment in &arguments.set {
         let (name, value) = parse_setting(assignment)?;
         let mut is_new = false;
         for location in &locations {
@@ -99,9 +100,10 @@ fn apply(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     {
         assignments.push((RECIPIENT, true));
     }
-    let consent = shared::consent(arguments)?;
-    let mut cluster =
-        shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::Everything))?;
+    let consent = arguments.consent.consent();
+    let mut cluster = shared::connect(&arguments.cluster, &mut directory, locations, |_| {
+        (Intent::Keep, Scope::Everything)
+    })?;
     peer_access::plan_list(&mut cluster, &mut directory, true)?;
     for (variable, is_new) in assignments {
         // A pipeline repeats its `--set` in every run. A line for each would be a change in every run.
@@ -143,36 +145,36 @@ fn changes_a_machine(cluster: &Cluster, variable: &str, is_new: bool) -> bool {
     })
 }
 
-fn upgrade(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
+pub(super) fn upgrade(arguments: &Upgrade) -> Result<(), CommandError> {
     shared::leave_to_kubeadm(
-        &shared::open(arguments)?,
+        &arguments.cluster.open()?,
         "Change etcd.local.imageTag in its ClusterConfiguration, and run 'kubeadm upgrade node' on one node at a time",
     )?;
-    converge(arguments, Scope::Binary, Restarts::StoppedOrChanged, shared::consent(arguments)?)
+    converge(&arguments.cluster, Scope::Binary, Restarts::StoppedOrChanged, arguments.consent.consent())
 }
 
-fn start(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    converge(arguments, Scope::Everything, Restarts::Stopped, Consent::Given)
+pub(super) fn start(arguments: &Start) -> Result<(), CommandError> {
+    converge(&arguments.cluster, Scope::Everything, Restarts::Stopped, Consent::Given)
 }
 
 /// Gives all machines the part of the directory that `scope` covers.
 fn converge(
-    arguments: &Arguments,
+    flags: &ClusterFlags,
     scope: Scope,
     restarts: Restarts,
     consent: Consent,
 ) -> Result<(), CommandError> {
-    let mut directory = shared::open(arguments)?;
+    let mut directory = flags.open()?;
     let locations = Layout::locations(&directory)?;
-    let cluster = shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, scope))?;
+    let cluster = shared::connect(flags, &mut directory, locations, |_| (Intent::Keep, scope))?;
     Run::new(cluster, Goal { restarts, ..Goal::default() }).carry_out(directory, consent)
 }
 
-fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut directory = shared::open(arguments)?;
+pub(super) fn push(arguments: &Push) -> Result<(), CommandError> {
+    let mut directory = arguments.cluster.open()?;
     let mut locations = Layout::locations(&directory)?;
     let mut selected_names = Vec::new();
-    for operand in &arguments.operands[1..] {
+    for operand in &arguments.members {
         let (name, address) =
             operand.split_once('=').map_or((&**operand, None), |(name, address)| (name, Some(address)));
         let is_subdirectory_name = !name.starts_with('.') && !name.contains('/');
@@ -192,7 +194,7 @@ fn push(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         true => (Intent::Keep, Scope::Everything),
         false => (Intent::Skip, Scope::Nothing),
     };
-    let restarts = if arguments.is_set("restart")? { Restarts::All } else { Restarts::CopyOnly };
-    let cluster = shared::connect(arguments, &mut directory, locations, task)?;
+    let restarts = if arguments.restart { Restarts::All } else { Restarts::CopyOnly };
+    let cluster = shared::connect(&arguments.cluster, &mut directory, locations, task)?;
     Run::new(cluster, Goal { restarts, ..Goal::default() }).carry_out(directory, Consent::Given)
 }

@@ -1,11 +1,10 @@
 //! `kelson cluster add`, `remove` and `replace`. Each changes the directory only if an earlier run has not
 //! done so.
 
-use std::io::Write;
-
 use anyhow::{Context, anyhow};
+use clap::Args;
 
-use super::shared::{self, CONNECTION, CONSENT};
+use super::shared::{self, ClusterFlags, ConsentFlags};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::{self, Layout, MemberLocation, Scope};
 use crate::cluster::preflight;
@@ -13,64 +12,69 @@ use crate::cluster::run::Run;
 use crate::cluster::world::{Goal, Intent};
 use crate::setup::directory::Directory;
 use crate::setup::names::MemberAddress;
-use crate::setup::server_names::{self, ServerNames};
+use crate::setup::server_names::{ServerNames, TlsSan};
 use crate::setup::syntax_error;
 use crate::setup::trust_log::{self, Change, Log};
 use crate::setup::{environment, members};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
-#[rustfmt::skip]
-pub(super) const ADD: Command = Command {
-    name: "cluster add",
-    synopsis: "DIR NAME=ADDRESS [flags]",
-    summary: "Add a member on a new host.",
-    about: "Issue the certificates of a new member, copy the settings of the first member, install the new \
-         member, and wait until it has caught up. For a member that is already in the cluster directory, \
-         NAME is enough.",
-    takes: Takes::Operands(&["directory", "NAME=ADDRESS"]),
-    flags: &[&[
-        Flag::switch("witness", "false", "Add a witness, which votes but serves no clients."),
-        Flag::switch("replica", "false", "Add a read replica, which is a permanent non-voting member."),
-        server_names::FLAG.help("An additional host name or address for its server certificate. The flag can be repeated."),
-    ], CONSENT, CONNECTION],
-    run: add,
-};
+/// Add a member on a new host.
+///
+/// Issue the certificates of a new member, copy the settings of the first member, install the new member, and
+/// wait until it has caught up. For a member that is already in the cluster directory, NAME is enough.
+#[derive(Args)]
+pub struct Add {
+    /// Add a witness, which votes but serves no clients.
+    #[arg(long)]
+    witness: bool,
+    /// Add a read replica, which is a permanent non-voting member.
+    #[arg(long)]
+    replica: bool,
+    #[command(flatten)]
+    server_names: TlsSan,
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    #[arg(value_name = "NAME=ADDRESS")]
+    member: String,
+}
 
-#[rustfmt::skip]
-pub(super) const REMOVE: Command = Command {
-    name: "cluster remove",
-    synopsis: "DIR NAME [flags]",
-    summary: "Remove a member from the cluster and from the cluster directory.",
-    about: "Remove the member from the cluster and from the other members' settings. If its host is \
-         reachable, stop its service, and move its data to member.old.N. Its keys and settings move to \
-         DIR/.removed.",
-    takes: Takes::Operands(&["directory", "name"]),
-    flags: &[CONSENT, CONNECTION],
-    run: remove,
-};
+/// Remove the member from the cluster and from the other members' settings.
+///
+/// If its host is reachable, stop its service, and move its data to member.old.N. Its keys and settings move
+/// to DIR/.removed.
+#[derive(Args)]
+pub struct Remove {
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    name: String,
+}
 
-#[rustfmt::skip]
-pub(super) const REPLACE: Command = Command {
-    name: "cluster replace",
-    synopsis: "DIR NAME[=ADDRESS] [flags]",
-    summary: "Replace a member that has lost its disk or its host.",
-    about: "Remove the member from the cluster, move any remaining data to member.old.N, and add the member \
-         again: on the same host, or on the host at ADDRESS. A member that is healthy at that address is not \
-         replaced. The other members must have a quorum.\n\
-         The new member gets its settings and certificates from DIR, and expired certificates are renewed. \
-         A new data or WAL directory takes effect. With ADDRESS, this also moves a healthy member, and \
-         revokes the old host's peer certificate.",
-    takes: Takes::Operands(&["directory", "NAME[=ADDRESS]"]),
-    flags: &[CONSENT, CONNECTION],
-    run: replace,
-};
+/// Replace a member that has lost its disk or its host.
+///
+/// Remove the member from the cluster, move any remaining data to member.old.N, and add the member again: on
+/// the same host, or on the host at ADDRESS. A member that is healthy at that address is not replaced. The
+/// other members must have a quorum.
+///
+/// The new member gets its settings and certificates from DIR, and expired certificates are renewed. A new
+/// data or WAL directory takes effect. With ADDRESS, this also moves a healthy member, and revokes the old
+/// host's peer certificate.
+#[derive(Args)]
+pub struct Replace {
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    #[arg(value_name = "NAME[=ADDRESS]")]
+    member: String,
+}
 
-fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut directory = shared::open(arguments)?;
-    let (name, member) = named_member(arguments)?;
+pub(super) fn add(arguments: &Add) -> Result<(), CommandError> {
+    let mut directory = arguments.cluster.open()?;
+    let (name, member) = named_member(&arguments.member)?;
     match (peer_urls(&directory, name)?, member) {
         (Some(urls), Some(member)) if !member.is_at(&urls) => {
             return Err(anyhow!(
@@ -96,15 +100,12 @@ fn add(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         }
     }
     let locations = Layout::locations(&directory)?;
-    let cluster = connect(arguments, &mut directory, locations, name, (Intent::Join, Scope::Everything))?;
-    Run::new(cluster, Goal::default()).carry_out(directory, shared::consent(arguments)?)
+    let cluster =
+        connect(&arguments.cluster, &mut directory, locations, name, (Intent::Join, Scope::Everything))?;
+    Run::new(cluster, Goal::default()).carry_out(directory, arguments.consent.consent())
 }
 
-fn create(
-    arguments: &Arguments,
-    directory: &mut Directory,
-    member: &MemberAddress,
-) -> Result<(), CommandError> {
+fn create(arguments: &Add, directory: &mut Directory, member: &MemberAddress) -> Result<(), CommandError> {
     let name = &member.name;
     if directory.has(&environment::path_of(name)) {
         return Err(anyhow!(
@@ -113,21 +114,21 @@ fn create(
         )
         .into());
     }
-    let server_names = ServerNames::of(arguments, std::slice::from_ref(name))?;
+    let server_names = ServerNames::of(&arguments.server_names, std::slice::from_ref(name))?;
     members::add(directory, member, &server_names.for_member(name))?;
-    if arguments.is_set("witness")? {
+    if arguments.witness {
         environment::set(directory, name, "ETCD_WITNESS", "true")?;
         environment::set(directory, name, "ETCD_ADVERTISE_CLIENT_URLS", "")?;
     }
-    if arguments.is_set("replica")? {
+    if arguments.replica {
         environment::set(directory, name, "ETCD_REPLICA", "true")?;
     }
     Ok(())
 }
 
-fn remove(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut directory = shared::open(arguments)?;
-    let name = &arguments.operands[1];
+pub(super) fn remove(arguments: &Remove) -> Result<(), CommandError> {
+    let mut directory = arguments.cluster.open()?;
+    let name = &arguments.name;
     let original_locations = Layout::locations(&directory)?;
     let location = original_locations.iter().find(|location| location.path == *name);
     match location {
@@ -145,7 +146,8 @@ fn remove(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> 
         trust_log::record(&mut directory, Change::Member { name, peer_url: None })?;
     }
     let locations = shared::with_former_machines(&directory, former_location.into_iter().collect())?;
-    let cluster = shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::Members))?;
+    let cluster =
+        shared::connect(&arguments.cluster, &mut directory, locations, |_| (Intent::Keep, Scope::Members))?;
     let world = cluster.world();
     // A node that is lost, or that kubeadm has reset, leaves only its member and its files to remove.
     if world.machines.iter().any(|machine| machine.intent == Intent::Leave && machine.host().is_some()) {
@@ -159,12 +161,12 @@ fn remove(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> 
         return Err(anyhow!("neither the cluster directory nor a running member knows {name:?}").into());
     }
     let goal = Goal { excluded_members: vec![name.clone()], ..Goal::default() };
-    Run::new(cluster, goal).carry_out(directory, shared::consent(arguments)?)
+    Run::new(cluster, goal).carry_out(directory, arguments.consent.consent())
 }
 
-fn replace(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut directory = shared::open(arguments)?;
-    let (name, member) = named_member(arguments)?;
+pub(super) fn replace(arguments: &Replace) -> Result<(), CommandError> {
+    let mut directory = arguments.cluster.open()?;
+    let (name, member) = named_member(&arguments.member)?;
     let urls = peer_urls(&directory, name)?.with_context(|| {
         format!(
             "the cluster directory has no member {name:?}. If it was added from another copy of the \
@@ -173,9 +175,13 @@ fn replace(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError>
     })?;
     let original_locations = Layout::locations(&directory)?;
     let cluster = match member {
-        None => {
-            connect(arguments, &mut directory, original_locations, name, (Intent::Replace, Scope::Members))?
-        }
+        None => connect(
+            &arguments.cluster,
+            &mut directory,
+            original_locations,
+            name,
+            (Intent::Replace, Scope::Members),
+        )?,
         Some(member) => {
             if !member.is_at(&urls) {
                 let advice =
@@ -183,16 +189,16 @@ fn replace(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError>
                 shared::leave_to_kubeadm(&directory, &advice)?;
                 members::relocate(&mut directory, std::slice::from_ref(&member))?;
             }
-            connect_for_move(arguments, &mut directory, name, &original_locations)?
+            connect_for_move(&arguments.cluster, &mut directory, name, &original_locations)?
         }
     };
-    Run::new(cluster, Goal::default()).carry_out(directory, shared::consent(arguments)?)
+    Run::new(cluster, Goal::default()).carry_out(directory, arguments.consent.consent())
 }
 
 /// Observes the machines for a move of the member `name`, together with its former machine. An interrupted
 /// run may have recorded the move without clearing that one.
 fn connect_for_move(
-    arguments: &Arguments,
+    flags: &ClusterFlags,
     directory: &mut Directory,
     name: &str,
     original_locations: &[MemberLocation],
@@ -202,7 +208,7 @@ fn connect_for_move(
     // A member that keeps its address also keeps the settings on its machine.
     let scope = if former_locations.is_empty() { Scope::Members } else { Scope::Everything };
     let locations = shared::with_former_machines(directory, former_locations.clone())?;
-    let cluster = connect(arguments, directory, locations, name, (Intent::Replace, scope))?;
+    let cluster = connect(flags, directory, locations, name, (Intent::Replace, scope))?;
 
     // After a move that has failed, the cluster still lists the member at an earlier address.
     let world = cluster.world();
@@ -222,13 +228,13 @@ fn connect_for_move(
     }
     drop(cluster);
     let locations = shared::with_former_machines(directory, former_locations)?;
-    connect(arguments, directory, locations, name, (Intent::Replace, scope))
+    connect(flags, directory, locations, name, (Intent::Replace, scope))
 }
 
 /// Observes the machines for a command that has the `task` for the member `name`. The others only learn of
 /// it.
 fn connect(
-    arguments: &Arguments,
+    flags: &ClusterFlags,
     directory: &mut Directory,
     locations: Vec<MemberLocation>,
     name: &str,
@@ -237,12 +243,11 @@ fn connect(
     let task = |member: &desired::DesiredMember| {
         if member.name == name { task } else { (Intent::Keep, Scope::Members) }
     };
-    shared::connect(arguments, directory, locations, task)
+    shared::connect(flags, directory, locations, task)
 }
 
 /// Reads the second operand, which is `NAME` or `NAME=ADDRESS`.
-fn named_member(arguments: &Arguments) -> Result<(&str, Option<MemberAddress>), CommandError> {
-    let operand = &arguments.operands[1];
+fn named_member(operand: &str) -> Result<(&str, Option<MemberAddress>), CommandError> {
     Ok(match operand.split_once('=') {
         Some((name, _)) => (name, Some(MemberAddress::parse(operand).map_err(syntax_error)?)),
         None => (operand, None),

@@ -1,17 +1,14 @@
 //! `kelson cluster recover`: after the loss of the quorum, forces a cluster from the survivor with the newest
 //! log, and adds the others.
 
-use std::io::Write;
-
 use anyhow::{anyhow, bail};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
+use clap::Args;
 use kelson_commands::common::output::CommandError;
 use kelson_shared::config::NEW_REVISION_MAX;
+use kelson_shared::config::flags::quantity;
 
 use super::restore::reported_revision;
-use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
+use super::shared::{self, ClusterFlags, ConsentFlags, Without};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::record::Record;
 use crate::cluster::desired::{self, Layout, MemberLocation, Scope};
@@ -22,52 +19,61 @@ use crate::setup::directory::Directory;
 use crate::setup::names::MemberAddress;
 use crate::setup::{members, syntax_error};
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "cluster recover",
-    synopsis: "DIR [NAME=ADDRESS...] [flags]",
-    summary: "Recover from a permanent loss of quorum, using the newest surviving member.",
-    about: "Stop all members, force a new cluster from the member with the newest log, and add the others to \
-         it. Their data is moved to member.old.N. Writes that never reached that member are lost. The \
-         revision is then raised and compacted, so that clients list again, unless the command has read the logs \
-         of a majority of the voters.\n\
-         NAME=ADDRESS gives the new address of a member whose disk was moved or copied, and raises the revision \
-         even with those logs. If copies of the disks have kept their addresses, add --from-copies.\n\
-         The command refuses to run while the cluster has a quorum or could regain one, and while a host \
-         that --without does not name is unreachable over SSH.",
-    takes: Takes::Between(1, usize::MAX, "a directory"),
-    flags: &[&[
-        WITHOUT,
-        Flag::value("new-revision", "", "Raise the revision to this one, and not to one derived from the clock. It must be above \
-            all that clients have seen."),
-        Flag::switch("keep-revision", "false", "Keep the revision and the history, even if writes may be lost."),
-        Flag::switch("from-copies", "false", "The disks are copies from an earlier time, so raise the revision even with \
-            the logs of a majority."),
-    ], CONSENT, CONNECTION],
-    run,
-};
+/// Recover from a permanent loss of quorum, using the newest surviving member.
+///
+/// Stop all members, force a new cluster from the member with the newest log, and add the others to it. Their
+/// data is moved to member.old.N. Writes that never reached that member are lost. The revision is then raised
+/// and compacted, so that clients list again, unless the command has read the logs of a majority of the
+/// voters.
+///
+/// NAME=ADDRESS gives the new address of a member whose disk was moved or copied, and raises the revision
+/// even with those logs. If copies of the disks have kept their addresses, add --from-copies.
+///
+/// The command refuses to run while the cluster has a quorum or could regain one, and while a host that
+/// --without does not name is unreachable over SSH.
+#[derive(Args)]
+pub struct Recover {
+    #[command(flatten)]
+    without: Without,
+    /// Raise the revision to this one, and not to one derived from the clock. It must be above all that
+    /// clients have seen.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    new_revision: Option<u64>,
+    /// Keep the revision and the history, even if writes may be lost.
+    #[arg(long)]
+    keep_revision: bool,
+    /// The disks are copies from an earlier time, so raise the revision even with the logs of a majority.
+    #[arg(long)]
+    from_copies: bool,
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    #[arg(value_name = "NAME=ADDRESS")]
+    moved_members: Vec<String>,
+}
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let moved_members = arguments.operands[1..].iter().map(|operand| MemberAddress::parse(operand));
+pub(super) fn run(arguments: &Recover) -> Result<(), CommandError> {
+    let moved_members = arguments.moved_members.iter().map(|operand| MemberAddress::parse(operand));
     let moved_members = moved_members.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
-    let keeps_revision = match (arguments.is_set("keep-revision")?, arguments.is_set("from-copies")?) {
+    let keeps_revision = match (arguments.keep_revision, arguments.from_copies) {
         (true, true) => {
             return Err(CommandError::syntax("--keep-revision and --from-copies exclude each other"));
         }
         // Nothing tells a moved disk from an older copy, which is the usual reason for new addresses.
         (keeps, is_restored) => (keeps || is_restored || !moved_members.is_empty()).then_some(keeps),
     };
-    let new_revision = arguments.number("new-revision")?;
+    let new_revision = arguments.new_revision;
     if new_revision.is_some() && keeps_revision == Some(true) {
         return Err(CommandError::syntax("--keep-revision and --new-revision exclude each other"));
     }
     if new_revision.is_some_and(|revision| !(2..=NEW_REVISION_MAX).contains(&revision)) {
         return Err(CommandError::Syntax(format!("--new-revision must be from 2 to {NEW_REVISION_MAX}")));
     }
-    let mut excluded_members = shared::excluded_members(arguments)?;
+    let mut excluded_members = arguments.without.members();
     // The advice to name a moved member can follow a command line that has left it out.
     excluded_members.retain(|name| !moved_members.iter().any(|member| member.name == *name));
-    let mut directory = shared::open(arguments)?;
+    let mut directory = arguments.cluster.open()?;
     if !moved_members.is_empty() {
         let advice = format!("Recover without NAME=ADDRESS. {}", shared::JOIN_WITH_KUBEADM);
         shared::leave_to_kubeadm(&directory, &advice)?;
@@ -79,7 +85,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             true => (Intent::Join, Scope::Address),
             false => shared::task_in_recovery(member, &excluded_members),
         };
-    let mut cluster = shared::connect_for_recovery(arguments, &mut directory, locations, task)?;
+    let mut cluster = shared::connect_for_recovery(&arguments.cluster, &mut directory, locations, task)?;
     let mut record = match previous_record.filter(|record| !record.is_superseded(&cluster.world())) {
         // An interrupted `recover` is resumed. Starting over could force a second survivor, and so create two
         // clusters.
@@ -127,7 +133,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         );
     }
     run.warnings.extend(shared::exclusion_warning(&excluded_members));
-    run.carry_out(directory, shared::consent(arguments)?)
+    run.carry_out(directory, arguments.consent.consent())
 }
 
 /// Exempts the survivor from re-creation, if it is known already. A recovery that re-creates no member then

@@ -1,39 +1,38 @@
 //! `kelson cluster restart`: restarts members one at a time, or reboots their machines.
 
-use std::io::Write;
-
 use anyhow::{anyhow, bail};
+use clap::Args;
 
-use super::shared::{self, CONNECTION, CONSENT};
+use super::shared::{self, ClusterFlags, ConsentFlags};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::{DesiredMember, Layout, Scope};
 use crate::cluster::remote::facts::own_boot_id;
 use crate::cluster::run::Run;
 use crate::cluster::world::{Goal, Intent, Restarts};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "cluster restart",
-    synopsis: "DIR [NAME...] [flags]",
-    summary: "Restart the members one at a time, or reboot their hosts.",
-    about: "Restart all members, or the named ones, one at a time and the leader last. A member is stopped \
-         only while the other healthy members are a quorum. No setting is changed.\n\
-         With --reboot, the command stops if a host has not come back after 30 minutes.",
-    takes: Takes::Between(1, usize::MAX, "a directory"),
-    flags: &[&[
-        Flag::switch("reboot", "false", "Reboot each member's host, and wait until the member is healthy again."),
-    ], CONSENT, CONNECTION],
-    run,
-};
+/// Restart all members, or the named ones, one at a time and the leader last.
+///
+/// A member is stopped only while the other healthy members are a quorum. No setting is changed.
+///
+/// With --reboot, the command stops if a host has not come back after 30 minutes.
+#[derive(Args)]
+pub struct Restart {
+    /// Reboot each member's host, and wait until the member is healthy again.
+    #[arg(long)]
+    reboot: bool,
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+}
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let reboots = arguments.is_set("reboot")?;
-    let names = &arguments.operands[1..];
-    let mut directory = shared::open(arguments)?;
+pub(super) fn run(arguments: &Restart) -> Result<(), CommandError> {
+    let reboots = arguments.reboot;
+    let names = &arguments.names;
+    let mut directory = arguments.cluster.open()?;
     if reboots {
         shared::leave_to_kubeadm(
             &directory,
@@ -48,12 +47,12 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         let is_named = names.is_empty() || names.contains(&member.name);
         (if is_named { Intent::Keep } else { Intent::Skip }, Scope::Nothing)
     };
-    let cluster = shared::connect(arguments, &mut directory, locations, task)?;
+    let cluster = shared::connect(&arguments.cluster, &mut directory, locations, task)?;
     if reboots {
         check_reboots(&cluster)?;
     }
     let goal = Goal { restarts: Restarts::All, reboots, ..Goal::default() };
-    Run::new(cluster, goal).carry_out(directory, shared::consent(arguments)?)
+    Run::new(cluster, goal).carry_out(directory, arguments.consent.consent())
 }
 
 /// Refuses a reboot that would end this program, or whose end it could not see.

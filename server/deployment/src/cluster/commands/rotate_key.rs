@@ -1,11 +1,10 @@
 //! `kelson cluster rotate-key`: puts a new data key in front of the others, and waits until all data is
 //! encrypted with it.
 
-use std::io::Write;
-
 use anyhow::{Context, bail};
+use clap::Args;
 
-use super::shared::{self, CONNECTION, CONSENT};
+use super::shared::{self, ClusterFlags, ConsentFlags};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::{Layout, Scope};
 use crate::cluster::run::{Consent, Run, tell};
@@ -13,28 +12,26 @@ use crate::cluster::world::{Goal, Intent, Reach};
 use crate::setup::data_keys;
 use crate::setup::directory::Directory;
 use crate::setup::secrets::new_data_key;
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
 use kelson_commands::common::output::CommandError;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "cluster rotate-key",
-    synopsis: "DIR [flags]",
-    summary: "Encrypt the members' data with a new key.",
-    about: "Add a new data key, restart the members one at a time, and wait until each has re-encrypted its \
-         data. The old keys are kept. If an earlier rotation is unfinished, finish that one instead.",
-    takes: Takes::Operands(&["directory"]),
-    flags: &[CONSENT, CONNECTION],
-    run,
-};
+/// Encrypt the members' data with a new key.
+///
+/// Add a new data key, restart the members one at a time, and wait until each has re-encrypted its data. The
+/// old keys are kept. If an earlier rotation is unfinished, finish that one instead.
+#[derive(Args)]
+pub struct RotateKey {
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut directory = shared::open(arguments)?;
-    let consent = shared::consent(arguments)?;
+pub(super) fn run(arguments: &RotateKey) -> Result<(), CommandError> {
+    let mut directory = arguments.cluster.open()?;
+    let consent = arguments.consent.consent();
     let locations = Layout::locations(&directory)?;
     let mut cluster =
-        shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::DataKey))?;
+        shared::connect(&arguments.cluster, &mut directory, locations, |_| (Intent::Keep, Scope::DataKey))?;
     // Without this check, each repetition of an interrupted command would add another key.
     let warning = if is_unfinished(&cluster)? {
         "An earlier rotation is unfinished. This run finishes it, and adds no key."

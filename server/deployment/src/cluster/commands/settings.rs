@@ -1,15 +1,10 @@
 //! `--set`, which `apply` and `adopt` share.
 
-use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 use kelson_shared::config::flags;
 use kelson_shared::config::flags::quantity;
 
 use crate::setup::env_file;
-
-#[rustfmt::skip]
-pub(super) const SET: Flag = Flag::value("set", "", "NAME=VALUE: first set this variable in each member's kelson.env. An \
-     empty value deletes the variable. The flag can be repeated.");
 
 /// Splits a value of `--set` into its name and its value, and refuses the likely mistakes.
 pub(super) fn parse_setting(assignment: &str) -> Result<(&str, &str), CommandError> {

@@ -1,9 +1,11 @@
 //! The flags that the subcommands share, and the functions that build a [`Cluster`] from a cluster's
 //! directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
+use clap::Args;
+use kelson_commands::common::values::{Sourced, given, items, nonempty, supplied};
 
 use crate::cluster::act::Cluster;
 use crate::cluster::deployments::{self, Claims};
@@ -19,59 +21,80 @@ use crate::setup::backup_key::{self, ARCHIVE_KEY, RECIPIENT};
 use crate::setup::cluster_env::ClusterEnv;
 use crate::setup::directory::Directory;
 use crate::setup::trust_log::{self, Change};
-use crate::setup::{directory_operand, environment, members, renewal, scripts, settings};
-use kelson_commands::common::arguments::Arguments;
+use crate::setup::{environment, members, renewal, scripts, settings};
 use kelson_commands::common::connection::{self, warn_of_wrong_dates};
-use kelson_commands::common::flag::{ETCDCTL, Flag};
-use kelson_commands::common::output::CommandError;
 
 /// What takes the place of a new address for a static pod.
 pub(super) const JOIN_WITH_KUBEADM: &str = "Run 'kubeadm join --control-plane' on the new node, and then 'kelson cluster \
      pull' and 'apply'";
 
 /// The flags that decide whether a command changes anything.
-#[rustfmt::skip]
-pub(super) const CONSENT: &[Flag] = &[
-    Flag::switch("yes", "false", "Do not ask for confirmation. Without this flag and without a terminal, nothing is changed.").letter("y"),
-    Flag::switch("dry-run", "false", "Only print the plan."),
-];
-
-/// The flags that [`connect`] reads.
-pub(super) const CONNECTION: &[Flag] = &[ALLOW_REVERT, BINARY, LOGIN[0], LOGIN[1]];
-
-#[rustfmt::skip]
-const ALLOW_REVERT: Flag = Flag::switch("allow-revert", "false", "Deploy a setting or a file although a later value \
-     has replaced it, as after `git revert`. Without this flag, the cluster directory counts as an outdated copy.");
-
-#[rustfmt::skip]
-pub(super) const BINARY: Flag = Flag::value("binary", "", "The kelson binary for a host that has none; by default the running one.");
-
-#[rustfmt::skip]
-pub(super) const LOGIN: [Flag; 2] = Flag::with_variables(ETCDCTL, [
-    Flag::value("user", "", "NAME or NAME:PASSWORD with the root role, for a cluster with password authentication."),
-    Flag::value("password", "", "Password; --user is then only a name. It is never stored."),
-]);
-
-#[rustfmt::skip]
-pub(super) const WITHOUT: Flag = Flag::value("without", "", "Members to exclude, separated by commas: those \
-     whose hosts are lost and stay off, or whose data is corrupt. `kelson cluster replace` adds them back \
-     later.");
-
-pub(super) fn consent(arguments: &Arguments) -> Result<Consent, CommandError> {
-    let is_dry_run = arguments.is_set("dry-run")?;
-    let has_agreed = arguments.is_set("yes")?;
-    Ok(if is_dry_run {
-        Consent::DryRun
-    } else if has_agreed {
-        Consent::Given
-    } else {
-        Consent::Ask
-    })
+#[derive(Args)]
+pub(super) struct ConsentFlags {
+    /// Do not ask for confirmation. Without this flag and without a terminal, nothing is changed.
+    #[arg(long, short)]
+    yes: bool,
+    /// Only print the plan.
+    #[arg(long)]
+    dry_run: bool,
 }
 
-/// Opens the directory that is the first operand.
-pub(super) fn open(arguments: &Arguments) -> anyhow::Result<Directory> {
-    Directory::open(directory_operand(arguments))
+impl ConsentFlags {
+    pub(super) fn consent(&self) -> Consent {
+        match (self.dry_run, self.yes) {
+            (true, _) => Consent::DryRun,
+            (false, true) => Consent::Given,
+            (false, false) => Consent::Ask,
+        }
+    }
+}
+
+/// The cluster directory, and the flags that [`connect`] reads.
+#[derive(Args)]
+pub(super) struct ClusterFlags {
+    dir: String,
+    /// Deploy a setting or a file although a later value has replaced it, as after `git revert`. Without this
+    /// flag, the cluster directory counts as an outdated copy.
+    #[arg(long)]
+    allow_revert: bool,
+    /// The kelson binary for a host that has none, or for all hosts in an upgrade; by default the running
+    /// one.
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    #[command(flatten)]
+    login: LoginFlags,
+}
+
+impl ClusterFlags {
+    pub(super) fn open(&self) -> anyhow::Result<Directory> {
+        Directory::open(Path::new(&self.dir))
+    }
+}
+
+/// The flags of a login with a password.
+#[derive(Args)]
+pub(super) struct LoginFlags {
+    /// NAME or NAME:PASSWORD with the root role, for a cluster with password authentication.
+    #[arg(long, env = "ETCDCTL_USER")]
+    pub user: Option<Sourced<String>>,
+    /// Password; --user is then only a name. It is never stored.
+    #[arg(long, env = "ETCDCTL_PASSWORD")]
+    pub password: Option<String>,
+}
+
+/// The flag that excludes members from a recovery.
+#[derive(Args)]
+pub(super) struct Without {
+    /// Members to exclude, separated by commas: those whose hosts are lost and stay off, or whose data is
+    /// corrupt. `kelson cluster replace` adds them back later.
+    #[arg(long, value_name = "NAMES")]
+    without: Vec<String>,
+}
+
+impl Without {
+    pub(super) fn members(&self) -> Vec<String> {
+        items(&self.without)
+    }
 }
 
 /// Fails if kubeadm runs the members of `directory`. `advice` says how to do with kubeadm what the command
@@ -107,18 +130,13 @@ pub(super) fn observe(
 
 /// Returns the name and the password with which the commands log in, if the directory's cluster needs them.
 /// It may ask for the password.
-pub(super) fn login(
-    arguments: &Arguments,
-    directory: &Directory,
-) -> anyhow::Result<Option<(String, String)>> {
+pub(super) fn login(flags: &LoginFlags, directory: &Directory) -> anyhow::Result<Option<(String, String)>> {
     let files = ClusterEnv::read(directory)?;
     // A variable that is meant for `kelson get` must not take the place of root's certificate.
     let needs_password =
-        arguments.is_given("user") || files.user.is_some() || directory.is_missing(&files.certificate_file);
-    match arguments.supplied("user").or(files.user.as_deref()) {
-        Some(user) if needs_password => {
-            connection::credentials(user, arguments.supplied("password")).map(Some)
-        }
+        given(&flags.user).is_some() || files.user.is_some() || directory.is_missing(&files.certificate_file);
+    match supplied(&flags.user).or(files.user.as_deref()) {
+        Some(user) if needs_password => connection::credentials(user, nonempty(&flags.password)).map(Some),
         _ => Ok(None),
     }
 }
@@ -126,13 +144,13 @@ pub(super) fn login(
 /// As [`connect_for_recovery`] and [`prepare_new_members`], for every other command. Fails if an unfinished
 /// `recover` is in its way.
 pub(super) fn connect(
-    arguments: &Arguments,
+    flags: &ClusterFlags,
     directory: &mut Directory,
     locations: Vec<MemberLocation>,
     task: impl Fn(&DesiredMember) -> (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
     let record = Record::read(directory.root())?;
-    let mut cluster = connect_as(arguments, directory, locations, task, false)?;
+    let mut cluster = connect_as(flags, directory, locations, task, false)?;
     prepare_new_members(&mut cluster, directory)?;
     cluster.derive(directory, keep_recipients)?;
     encrypt_new_backups(&mut cluster, directory)?;
@@ -146,12 +164,12 @@ pub(super) fn connect(
 
 /// As [`connect_as`], for `recover` and `restore`.
 pub(super) fn connect_for_recovery(
-    arguments: &Arguments,
+    flags: &ClusterFlags,
     directory: &mut Directory,
     locations: Vec<MemberLocation>,
     task: impl Fn(&DesiredMember) -> (Intent, Scope),
 ) -> anyhow::Result<Cluster> {
-    connect_as(arguments, directory, locations, task, true)
+    connect_as(flags, directory, locations, task, true)
 }
 
 /// Reads and validates the files of the members at `locations`, logs in to their machines, and observes them.
@@ -162,14 +180,14 @@ pub(super) fn connect_for_recovery(
 /// `task` says what the command asks for each current member, and what its machine gets. A removed member
 /// always has [`Intent::Leave`].
 fn connect_as(
-    arguments: &Arguments,
+    flags: &ClusterFlags,
     directory: &mut Directory,
     locations: Vec<MemberLocation>,
     task: impl Fn(&DesiredMember) -> (Intent, Scope),
     is_recovery: bool,
 ) -> anyhow::Result<Cluster> {
     let claims = Claims {
-        allows_revert: arguments.is_set(ALLOW_REVERT.name)?,
+        allows_revert: flags.allow_revert,
         is_recovery,
         is_marked: deployments::is_marked(directory.root()),
     };
@@ -183,7 +201,7 @@ fn connect_as(
     let renewed_file = renewal::renew_workstation(directory)?;
     // A layout holds copies of the members' files, so it is read again to include the updates.
     let layout = Layout::read(directory, locations)?;
-    let credentials = Credentials::read(directory, &layout, login(arguments, directory)?)?;
+    let credentials = Credentials::read(directory, &layout, login(&flags.login, directory)?)?;
     warn_of_wrong_dates(&credentials.access.tls);
     let tasks: Vec<_> = layout
         .locations
@@ -197,7 +215,7 @@ fn connect_as(
         .collect();
     let is_upgrade = tasks.iter().any(|(_, scope)| *scope == Scope::Binary);
     let recipients = if is_upgrade { Recipients::All } else { Recipients::WithoutBinary };
-    let binary = Binary::new(arguments.path(BINARY.name), recipients)?;
+    let binary = Binary::new(flags.binary.clone(), recipients)?;
     let mut cluster = Cluster::connect(
         directory.root().to_owned(),
         layout,
@@ -301,11 +319,6 @@ fn encrypt_new_backups(cluster: &mut Cluster, directory: &mut Directory) -> anyh
          place."
     ));
     cluster.reload(directory)
-}
-
-/// Returns the members that `--without` excludes from a recovery.
-pub(super) fn excluded_members(arguments: &Arguments) -> Result<Vec<String>, CommandError> {
-    arguments.list(WITHOUT.name, |name| anyhow::Ok(name.to_owned()))
 }
 
 /// Returns the task of `member` in a recovery. All members but `excluded_members` are to join the recovered

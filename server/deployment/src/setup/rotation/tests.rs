@@ -3,22 +3,28 @@
 
 use std::path::Path;
 
+use clap::Parser;
 use rcgen::{KeyPair, PublicKeyData};
 
 use super::*;
 use crate::setup::{certs, init};
-use kelson_commands::common::command::{Command, Takes};
 use kelson_commands::common::output::CommandError;
+
+#[derive(Parser)]
+enum Setup {
+    Init(init::Init),
+    #[command(subcommand)]
+    Certs(certs::Command),
+}
 
 /// Runs `kelson init` or a subcommand of `kelson certs` on the directory `root`.
 fn run(name: &str, root: &Path, rest: &[&str]) -> Result<(), CommandError> {
-    let Takes::Subcommand(commands) = certs::GROUP.takes else {
-        panic!("certs is a group");
-    };
-    let command: &Command = commands.iter().find(|command| command.name == name).unwrap_or(&init::COMMAND);
-    let words: Vec<_> = [root.to_str().unwrap()].iter().chain(rest).map(|word| (*word).to_owned()).collect();
-    let arguments = command.parse(&words, &[]).unwrap().unwrap();
-    (command.run)(&arguments, &mut Vec::new())
+    let words =
+        ["kelson"].into_iter().chain(name.split(' ')).chain(root.to_str()).chain(rest.iter().copied());
+    match Setup::try_parse_from(words).unwrap() {
+        Setup::Init(arguments) => init::run(&arguments, &mut Vec::new()),
+        Setup::Certs(command) => certs::run(&command, &mut Vec::new()),
+    }
 }
 
 /// Checks that each certificate of `stems` belongs to its key, and that every bundle of its CA accepts it.

@@ -1,11 +1,11 @@
-//! The output of `--help` and `--version`.
+//! The output of `kelson help flags` and `--version`.
 
 use std::fmt::Write;
 
 use crate::base::version::{KELSON_BUILD, KELSON_COMMIT, KELSON_VERSION, SERVER_VERSION};
 use crate::config::flags::{self, Support};
 
-/// The beginning of `--help`.
+/// The beginning of [`usage`].
 const HEAD: &str = "Usage:
 
   kelson [flags]
@@ -20,21 +20,9 @@ const HEAD: &str = "Usage:
 
 const ABOUT_VARIABLES: &str = "\nEvery flag below can be set as an environment variable: ETCD_ and its name in upper case, with _ for -.\n";
 
-/// The end of `--help`, which is all that a terminal still shows.
-const TAIL: &str = "\nThese are the flags of a member. `kelson help` lists the commands, such as dev, get, put, init and doctor.\n";
-
 /// What `kelson help flags` prints: the served flags. Tolerated ones are in the compatibility notes.
 pub fn usage() -> String {
-    [HEAD, &list_of_flags()].concat()
-}
-
-/// What `--help` prints: the table `commands`, and then the flags of [`usage`].
-pub fn with_commands(commands: &str) -> String {
-    [HEAD, commands, &list_of_flags(), TAIL].concat()
-}
-
-fn list_of_flags() -> String {
-    let mut text = String::from(ABOUT_VARIABLES);
+    let mut text = [HEAD, ABOUT_VARIABLES].concat();
     for (group, flags) in flags::TABLE {
         let mut heading = Some(group);
         for flag in flags.iter().filter(|flag| !flag.usage.is_empty()) {

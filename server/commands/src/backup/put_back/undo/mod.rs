@@ -17,7 +17,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use clap::Args;
 use kelson_shared::base::key_text::{bounded, escape};
+use kelson_shared::config::flags::quantity;
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 
@@ -25,24 +27,39 @@ pub(crate) use self::namespace::NamespaceHistory;
 pub(crate) use self::tally::{Change, Tally};
 use super::cluster::{Cluster, Record};
 use super::findings::{Findings, Origin};
-use super::job::{Job, Plan, unprintable};
+use super::job::{Job, JobFlags, Plan, on_conflict, unprintable};
 use super::plan::{self, Action, Step, count, scratch_failed};
 use super::provenance::identity_key;
 use super::selection::Selection;
 use crate::backup::authors::Authors;
 use crate::backup::diff;
-use crate::common::arguments::Arguments;
-use crate::common::flag::Flag;
 use crate::common::output::CommandError;
 
-/// The flags that select revisions, and say what to do about conflicts.
-#[rustfmt::skip]
-pub(crate) const FLAGS: &[Flag] = &[
-    Flag::value("from-revision", "", "First revision to undo."),
-    Flag::value("to-revision", "", "Last revision to undo."),
-    Flag::switch("skip-conflicts", "false", "Leave the keys as they are that a change outside the selection has touched too."),
-    Flag::switch("replace", "false", "Undo those keys too, which discards the other changes."),
-];
+/// The flags of `undo` that do not depend on the kind of backup.
+#[derive(Args)]
+pub(crate) struct UndoFlags {
+    /// First revision to undo.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    from_revision: Option<u64>,
+    /// Last revision to undo.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    to_revision: Option<u64>,
+    #[command(flatten)]
+    job: JobFlags,
+    /// Leave the keys as they are that a change outside the selection has touched too.
+    #[arg(long)]
+    skip_conflicts: bool,
+    /// Undo those keys too, which discards the other changes.
+    #[arg(long)]
+    replace: bool,
+}
+
+impl UndoFlags {
+    /// Whether the plan is to be written.
+    pub(crate) fn applies(&self) -> bool {
+        self.job.apply
+    }
+}
 
 /// What the flags of `undo` ask for.
 pub(crate) struct Undo {
@@ -76,14 +93,14 @@ impl Undo {
     /// Reads the flags. `has_start_time` is whether the caller has a flag that says where the selection
     /// begins.
     pub(crate) fn of(
-        arguments: &Arguments,
+        flags: &UndoFlags,
         origin: Origin,
         authors: Authors,
         has_start_time: bool,
     ) -> Result<Self, CommandError> {
-        let job = Job::of(arguments, origin, Selection::or_all, "skip-conflicts")?;
-        let (from, to) = (arguments.number("from-revision")?, arguments.number("to-revision")?);
-        let has_start = has_start_time || from.is_some();
+        let on_conflict = on_conflict(flags.replace, flags.skip_conflicts, "--skip-conflicts")?;
+        let job = Job::of(&flags.job, origin, Selection::or_all, on_conflict)?;
+        let has_start = has_start_time || flags.from_revision.is_some();
         if !has_start && !matches!(job.selection, Selection::Namespace { .. }) {
             let flags = match origin {
                 Origin::Archive => "--since or --from-revision",
@@ -93,7 +110,7 @@ impl Undo {
                 "give {flags}, or --namespace to undo the last deletion of a namespace"
             )));
         }
-        let revisions = from.unwrap_or(0)..=to.unwrap_or(u64::MAX);
+        let revisions = flags.from_revision.unwrap_or(0)..=flags.to_revision.unwrap_or(u64::MAX);
         if revisions.is_empty() {
             return Err(CommandError::syntax("--from-revision is after --to-revision"));
         }

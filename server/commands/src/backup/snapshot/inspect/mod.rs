@@ -10,17 +10,16 @@ use std::io::{self, Write};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use clap::Args;
 use kelson_shared::base::key_text::{bounded, escape};
 use kelson_shared::status::units::bytes;
 use serde_json::json;
 
 use self::census::{Census, Group, NOT_ENCRYPTED};
-use super::input::{self, Input};
-use crate::backup::kubernetes::keys::{ETCD_PREFIX, Root};
-use crate::common::arguments::Arguments;
-use crate::common::command::{Command, Takes};
-use crate::common::flag::{Flag, KEYS, PREFIX, WRITE_OUT};
+use super::input::{CompleteInput, Input};
+use crate::backup::kubernetes::keys::{EtcdPrefix, Root};
 use crate::common::output::{CommandError, say};
+use crate::common::values::{self, Format, KeyBytes};
 
 /// Most characters to which the prefixes are padded. A longer prefix shifts only its own line.
 const PREFIX_COLUMNS_MAX: usize = 64;
@@ -28,53 +27,59 @@ const PREFIX_COLUMNS_MAX: usize = 64;
 /// Most forms that are named if `--stored-as` finds no key.
 const SUGGESTED_FORMS_MAX: usize = 20;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "snapshot inspect",
-    synopsis: "FILE [flags]",
-    summary: "Show what fills a snapshot, and how Kubernetes has stored its objects.",
-    about: "For each resource of Kubernetes, print the number and size of its live keys, the size of its history, and how \
-            many objects are stored in each API version or with each encryption key. Other keys are grouped by their first \
-            two parts. No other part of a value is printed.\n\
-            Compressed or piped input is unpacked in $TMPDIR.\n\
-         The cluster no longer needs an encryption key or a version of a CRD once a new snapshot has no \
-         keys in that form, but older backups still do. An encrypted object does not reveal its version, \
-         and KMS encryption shows only its provider. CBOR and damaged objects count as unreadable.",
-    takes: Takes::Operands(&["file"]),
-    flags: &[&[
-        PREFIX,
-        Flag::value("stored-as", "", "List the live keys of this form instead, such as aescbc:v1:key1 or example.com/v1."),
-        ETCD_PREFIX,
-        WRITE_OUT.help("Output format: simple, or json with keys in base64."),
-        input::SKIP_HASH_CHECK,
-    ], input::FLAGS, KEYS],
-    run,
-};
+/// Show what fills a snapshot, and how Kubernetes has stored its objects.
+///
+/// For each resource of Kubernetes, print the number and size of its live keys, the size of its history, and
+/// how many objects are stored in each API version or with each encryption key. Other keys are grouped by
+/// their first two parts. No other part of a value is printed.
+///
+/// Compressed or piped input is unpacked in $TMPDIR.
+///
+/// The cluster no longer needs an encryption key or a version of a CRD once a new snapshot has no keys in
+/// that form, but older backups still do. An encrypted object does not reveal its version, and KMS encryption
+/// shows only its provider. CBOR and damaged objects count as unreadable.
+#[derive(Args)]
+pub struct Inspect {
+    /// Only keys with this prefix. \xNN stands for any byte, and \\ for a backslash.
+    #[arg(long, value_parser = values::key)]
+    prefix: Option<KeyBytes>,
+    /// List the live keys of this form instead, such as aescbc:v1:key1 or example.com/v1.
+    #[arg(long, value_name = "FORM", value_parser = form)]
+    stored_as: Option<String>,
+    #[command(flatten)]
+    root: EtcdPrefix,
+    /// Output format. json has the keys in base64.
+    #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
+    #[arg(value_parser = Format::among(&[Format::Simple, Format::Json]))]
+    write_out: Format,
+    #[command(flatten)]
+    input: CompleteInput,
+}
 
-fn run(arguments: &Arguments, output: &mut dyn Write) -> Result<(), CommandError> {
-    let is_json = arguments.choice("write-out", &["simple", "json"])? == "json";
-    let prefix = arguments.key("prefix")?.unwrap_or_default();
-    let form = arguments.typed("stored-as", |form| match form {
-        "" => Err("expected a form, such as aescbc:v1:key1".to_owned()),
-        form => Ok(form.to_owned()),
-    })?;
-    let mut census = Census::new(Root::of(arguments)?);
-    Input::open_complete(arguments)?.read_verified(|database, progress| {
+pub(super) fn run(arguments: &Inspect, output: &mut dyn Write) -> Result<(), CommandError> {
+    let is_json = arguments.write_out == Format::Json;
+    let prefix = arguments.prefix.as_deref().unwrap_or_default();
+    let mut census = Census::new(Root::of(&arguments.root));
+    Input::open_complete(&arguments.input)?.read_verified(|database, progress| {
         let mut changes = database.changes();
         while let Some(change) = changes.next_change()? {
             let kv = change.kv();
-            if kv.key.starts_with(&prefix) {
+            if kv.key.starts_with(prefix) {
                 census.add(&kv);
             }
             progress(changes.bytes_read());
         }
         Ok(())
     })?;
-    Ok(match form {
-        Some(form) => print_keys(&census, &form, is_json, output),
+    Ok(match &arguments.stored_as {
+        Some(form) => print_keys(&census, form, is_json, output),
         None if is_json => print_json(&census, output),
         None => print_table(&census, output),
     }?)
+}
+
+fn form(text: &str) -> Result<String, &'static str> {
+    (!text.is_empty()).then(|| text.to_owned()).ok_or("expected a form, such as aescbc:v1:key1")
 }
 
 /// Lists the live keys of the form `wanted`, in order. An API version also selects its objects among

@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use kelson_commands::common::arguments::Arguments;
+use clap::Args;
 use kelson_commands::common::output::CommandError;
 use kelson_shared::base::version::{PREVIOUS_RELEASE, is_too_old};
 
-use super::MigrationInputs;
+use super::{MigrationInputs, shown_flag};
 use crate::cluster::act::Cluster;
-use crate::cluster::commands::settings::{SET, parse_setting};
+use crate::cluster::commands::settings::parse_setting;
 use crate::cluster::commands::shared;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::desired::destinations::Destinations;
 use crate::cluster::migration::fleet::Fleet;
 use crate::cluster::notices;
-use crate::cluster::observe::{Probation, reverting_flag};
+use crate::cluster::observe::{Probation, may_show, reverting_flag};
 use crate::cluster::remote::pause;
 use crate::cluster::world::Backups;
 use crate::host_migration::protocol::Readiness;
-use crate::setup::archive::Archive;
+use crate::setup::archive::{Archive, ArchiveFlag};
 use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::directory::Directory;
 use crate::setup::env_file::Variables;
@@ -32,6 +32,28 @@ use crate::setup::{environment, static_pod, syntax_error};
 /// How long the members may take to show that their backups work.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The flags that [`Additions`] reads.
+#[derive(Args)]
+pub(super) struct AdditionFlags {
+    #[command(flatten)]
+    archive: ArchiveFlag,
+    /// Start Kelson with this variable in each member's kelson.env. The flag can be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    set: Vec<String>,
+}
+
+impl AdditionFlags {
+    /// Returns the flags as a shell reads them, without the values that may be secret.
+    pub(super) fn shown(&self) -> impl Iterator<Item = String> {
+        let assignments = self.set.iter().filter_map(|assignment| {
+            let (name, value) = assignment.split_once('=')?;
+            let value = if may_show(name, value) { value } else { "VALUE" };
+            shown_flag("--set", Some(&format!("{name}={value}")))
+        });
+        shown_flag("--archive-url", self.archive.archive_url.as_deref()).into_iter().chain(assignments)
+    }
+}
+
 /// `--archive-url` and `--set`.
 pub(super) struct Additions {
     archive: Option<Archive>,
@@ -39,9 +61,9 @@ pub(super) struct Additions {
 }
 
 impl Additions {
-    pub(super) fn read(arguments: &Arguments) -> Result<Self, CommandError> {
+    pub(super) fn read(flags: &AdditionFlags) -> Result<Self, CommandError> {
         let mut assignments = Vec::new();
-        for assignment in arguments.all_given(SET.name) {
+        for assignment in &flags.set {
             let (name, value) = parse_setting(assignment)?;
             if static_pod::locates_member(name) {
                 return Err(CommandError::Syntax(format!(
@@ -50,7 +72,7 @@ impl Additions {
             }
             assignments.push((name.to_owned(), value.to_owned()));
         }
-        Ok(Self { archive: Archive::of(arguments).map_err(syntax_error)?, assignments })
+        Ok(Self { archive: Archive::of(&flags.archive).map_err(syntax_error)?, assignments })
     }
 
     pub(super) fn is_empty(&self) -> bool {

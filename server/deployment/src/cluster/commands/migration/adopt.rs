@@ -1,21 +1,16 @@
 //! `kelson cluster adopt`: moves a running etcd cluster to Kelson, and writes its directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{anyhow, bail};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
+use clap::Args;
 use kelson_commands::common::output::CommandError;
 use kelson_migration::shadow_dir::BESIDE_MEMBER;
 use kelson_shared::base::version::UNOPTIMIZED_BUILD;
 
-use super::additions::Additions;
-use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, kubeadm, open, parse_image};
-use crate::cluster::commands::settings::SET;
-use crate::cluster::commands::shared::{CONSENT, LOGIN};
+use super::additions::{AdditionFlags, Additions};
+use super::{MigrationFlags, MigrationInputs, is_stacked, kubeadm, open, parse_image, shown_flag};
 use crate::cluster::desired::{DesiredMember, Layout};
 use crate::cluster::migration::checks::{self, Report};
 use crate::cluster::migration::decide::Step;
@@ -31,34 +26,38 @@ use crate::setup::names::MemberAddress;
 use crate::setup::pull::{self, Installation, Listing};
 use crate::setup::secrets::{CLUSTER_ID_FILE, new_token};
 use crate::setup::settings::{ETCD_UNIT_FILE, ETCD_USER_FILE, Unit};
-use crate::setup::{archive, trust_log};
+use crate::setup::trust_log;
 
-#[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
-    name: "cluster adopt",
-    synopsis: "DIR ADDRESS... [flags]",
-    summary: "Migrate a running etcd cluster to Kelson, and write its directory.",
-    about: "Check the hosts of all members, save a snapshot, and replace etcd with Kelson on all hosts at \
-         once. Clients see a short outage. If Kelson does not become healthy, the cluster is rolled back to \
-         etcd.\n\
-         etcd must run under systemd, or as kubeadm's static pod. Kelson keeps etcd's user, files and paths, \
-         except with Debian's etcd package (see --in-place). DIR is a new directory. The credentials must \
-         be those of etcd's root user.\n\
-         The hosts keep those credentials only while the command runs. The automatic rollback begins if a \
-         member exits, if the data of a majority differs from etcd's, or after 15 s plus three election \
-         timeouts without progress.\n\
-         With kubeadm, kube-apiserver is stopped too, because the kubelet would otherwise wait more than \
-         30 s for it. A kubelet that uses a kube-apiserver on another host adds about 35 s to the outage. \
-         kubectl can show the old image for some minutes, so check with `crictl ps`.",
-    takes: Takes::Between(1, usize::MAX, "a directory"),
-    flags: &[&[
-        Flag::value("image", "", "Kelson's image, for static pods."),
-        archive::FLAG,
-        SET.help("NAME=VALUE: start Kelson with this variable in each member's kelson.env. The flag can be repeated."),
-        Flag::switch("in-place", "false", "Keep etcd's user and paths even with Debian's etcd package. Purging that package deletes them."),
-    ], MACHINES, &CERTIFICATES, &LOGIN, CONSENT],
-    run,
-};
+/// Migrate a running etcd cluster to Kelson, and write its directory.
+///
+/// Check the hosts of all members, save a snapshot, and replace etcd with Kelson on all hosts at once.
+/// Clients see a short outage. If Kelson does not become healthy, the cluster is rolled back to etcd.
+///
+/// etcd must run under systemd, or as kubeadm's static pod. Kelson keeps etcd's user, files and paths, except
+/// with Debian's etcd package (see --in-place). DIR is a new directory. The credentials must be those of
+/// etcd's root user.
+///
+/// The hosts keep those credentials only while the command runs. The automatic rollback begins if a member
+/// exits, if the data of a majority differs from etcd's, or after 15 s plus three election timeouts without
+/// progress.
+///
+/// With kubeadm, kube-apiserver is stopped too, because the kubelet would otherwise wait more than 30 s for
+/// it. A kubelet that uses a kube-apiserver on another host adds about 35 s to the outage. kubectl can show
+/// the old image for some minutes, so check with `crictl ps`.
+#[derive(Args)]
+#[command(override_usage = "kelson cluster adopt DIR ADDRESS... [flags]")]
+pub struct Adopt {
+    /// Kelson's image, for static pods.
+    #[arg(long, value_parser = parse_image)]
+    image: Option<String>,
+    #[command(flatten)]
+    additions: AdditionFlags,
+    /// Keep etcd's user and paths even with Debian's etcd package. Purging that package deletes them.
+    #[arg(long)]
+    in_place: bool,
+    #[command(flatten)]
+    migration: MigrationFlags,
+}
 
 const MIB: u64 = 1 << 20;
 /// The size of etcd's database above which shadows convert it beforehand.
@@ -66,10 +65,13 @@ const SHADOW_THRESHOLD_BYTES: u64 = 100 * MIB;
 /// The free space that a member needs besides the copies of its data.
 const SPARE_BYTES: u64 = 256 * MIB;
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut inputs = MigrationInputs::read(arguments, Server::Kelson)?;
-    let image = arguments.typed("image", parse_image)?;
-    let additions = Additions::read(arguments)?;
+pub(crate) fn run(arguments: &Adopt) -> Result<(), CommandError> {
+    let image = arguments.image.clone();
+    let mut own_flags = Vec::from_iter(shown_flag("--image", image.as_deref()));
+    own_flags.extend(arguments.additions.shown().chain(arguments.in_place.then(|| "--in-place".to_owned())));
+    let mut inputs = MigrationInputs::read(&arguments.migration, Server::Kelson, own_flags)?;
+    inputs.access.options.is_in_place = arguments.in_place;
+    let additions = Additions::read(&arguments.additions)?;
     let follows_members = false;
     let (mut fleet, machines_mark) = inputs.connect(follows_members)?;
     if !fleet.world().is_ready_to_migrate(inputs.unfinished_migration().is_some()) {

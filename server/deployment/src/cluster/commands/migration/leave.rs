@@ -1,11 +1,9 @@
 //! `kelson cluster leave`: takes a cluster back to etcd, with its current data.
 
-use std::io::Write;
-
 use anyhow::anyhow;
+use clap::Args;
 
-use super::{CERTIFICATES, MACHINES, MigrationInputs, is_stacked, parse_image};
-use crate::cluster::commands::shared::{CONSENT, LOGIN};
+use super::{MigrationFlags, MigrationInputs, is_stacked, parse_image, shown_flag};
 use crate::cluster::desired::record::Record;
 use crate::cluster::migration::checks;
 use crate::cluster::migration::outage::Outage;
@@ -13,34 +11,33 @@ use crate::cluster::migration::run::Ending;
 use crate::cluster::plan;
 use crate::cluster::run::{Consent, tell};
 use crate::host_migration::protocol::{Findings, Manager, Request, Server};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
 const NEVER_MIGRATED: &str = "None of the reachable hosts has ever run Kelson. If a playbook rebuilt them, \
      their etcd DOES NOT HAVE THE CLUSTER'S DATA; see docs/migration-by-hand.md#a-host-was-rebuilt-with-etcd.";
 
-#[rustfmt::skip]
-pub(crate) const COMMAND: Command = Command {
-    name: "cluster leave",
-    synopsis: "DIR [ADDRESS...] [flags]",
-    summary: "Roll the cluster back to etcd, with its current data.",
-    about: "Check that every host can run etcd, stop all members, convert the newest data, and start etcd. \
-         No acknowledged write is lost. If that fails, Kelson starts again.\n\
-         If you pass the address of a host, DIR does not need to exist.\n\
-         With kubeadm, the flags that only Kelson has are removed. If the old etcd rejects others, pass a \
-         newer --image. Or edit one node's manifest at a time, and wait until its kube-apiserver is ready \
-         again, which can take two minutes.",
-    takes: Takes::Between(1, usize::MAX, "a directory"),
-    flags: &[&[
-        Flag::value("image", "", "etcd's image, for static pods; by default the one from before the migration."),
-    ], MACHINES, &CERTIFICATES, &LOGIN, CONSENT],
-    run,
-};
+/// Roll the cluster back to etcd, with its current data.
+///
+/// Check that every host can run etcd, stop all members, convert the newest data, and start etcd. No
+/// acknowledged write is lost. If that fails, Kelson starts again.
+///
+/// If you pass the address of a host, DIR does not need to exist.
+///
+/// With kubeadm, the flags that only Kelson has are removed. If the old etcd rejects others, pass a newer
+/// --image. Or edit one node's manifest at a time, and wait until its kube-apiserver is ready again, which
+/// can take two minutes.
+#[derive(Args)]
+pub struct Leave {
+    /// etcd's image, for static pods; by default the one from before the migration.
+    #[arg(long, value_parser = parse_image)]
+    image: Option<String>,
+    #[command(flatten)]
+    migration: MigrationFlags,
+}
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let mut inputs = MigrationInputs::read(arguments, Server::Etcd)?;
+pub(crate) fn run(arguments: &Leave) -> Result<(), CommandError> {
+    let own_flags = Vec::from_iter(shown_flag("--image", arguments.image.as_deref()));
+    let mut inputs = MigrationInputs::read(&arguments.migration, Server::Etcd, own_flags)?;
     let follows_members = true;
     let (mut fleet, _) = inputs.connect(follows_members)?;
     let world = fleet.world();
@@ -80,7 +77,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         Manager::StaticPod(image) => image.clone(),
         Manager::Unit(_) => None,
     });
-    let image = arguments.typed("image", parse_image)?.or(recorded_image).filter(|_| fleet.has_static_pods());
+    let image = arguments.image.clone().or(recorded_image).filter(|_| fleet.has_static_pods());
     let mut findings = checks::of_leave(&mut fleet, image.clone()).findings;
     if fleet.has_static_pods() && image.is_none() {
         findings.problem("No host has a record of etcd's image. Pass it with --image.");

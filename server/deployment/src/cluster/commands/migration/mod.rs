@@ -8,21 +8,20 @@ pub(super) mod leave;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
-use kelson_commands::common::arguments::Arguments;
+use clap::Args;
 use kelson_commands::common::connection;
-use kelson_commands::common::flag::{ETCDCTL, Flag};
 use kelson_commands::common::output::{CommandError, say};
+use kelson_commands::common::values::{Sourced, given, nonempty, supplied};
 use kelson_shared::base::escape::shell_word;
 use kelson_shared::base::key_text::printable;
 
-use super::shared::{self, BINARY};
+use super::shared::{ConsentFlags, LoginFlags};
 use crate::cluster::desired::binary::{Binary, Recipients};
 use crate::cluster::desired::checked_address;
 use crate::cluster::desired::record::{MigrationRecord, Record};
 use crate::cluster::migration::api_servers;
 use crate::cluster::migration::fleet::{Access, Fleet, MACHINES_MAX};
 use crate::cluster::migration::run::{Ending, Migration};
-use crate::cluster::observe::may_show;
 use crate::cluster::run::{Consent, ask, tell};
 use crate::host_migration::is_name_for_etcd;
 use crate::host_migration::protocol::{Findings, Login, Options, Server};
@@ -30,23 +29,38 @@ use crate::setup::cluster_env::{self, ClusterEnv};
 use crate::setup::directory::Directory;
 use crate::setup::names::check_login;
 use crate::setup::secrets::CLUSTER_ID_FILE;
-use crate::setup::{directory_operand, syntax_error};
+use crate::setup::syntax_error;
 
-#[rustfmt::skip]
-const MACHINES: &[Flag] = &[
-    Flag::value("ssh-user", "", "The SSH user; by default the SSH_USER of the cluster directory, or else \
-         root, or else the user in your SSH configuration. A user other than root needs sudo without a \
-         password."),
-    Flag::value("unit", "", "etcd's systemd unit, for hosts that have several."),
-    BINARY.help("The kelson binary for the hosts, which must be of the same release; by default the running one."),
-];
-
-#[rustfmt::skip]
-const CERTIFICATES: [Flag; 3] = Flag::with_variables(ETCDCTL, [
-    Flag::value("cacert", "", "CA bundle that verifies the members."),
-    Flag::value("cert", "", "Client certificate of the root user. Not needed with kubeadm, whose hosts have their own."),
-    Flag::value("key", "", "Key of that certificate."),
-]);
+/// The operands and the flags that `adopt` and `leave` share.
+#[derive(Args)]
+struct MigrationFlags {
+    dir: String,
+    #[arg(value_name = "ADDRESS")]
+    addresses: Vec<String>,
+    /// The SSH user; by default the SSH_USER of the cluster directory, or else root, or else the user in your
+    /// SSH configuration. A user other than root needs sudo without a password.
+    #[arg(long, value_name = "USER")]
+    ssh_user: Option<String>,
+    /// etcd's systemd unit, for hosts that have several.
+    #[arg(long, value_parser = parse_unit)]
+    unit: Option<String>,
+    /// The kelson binary for the hosts, which must be of the same release; by default the running one.
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// CA bundle that verifies the members.
+    #[arg(long, env = "ETCDCTL_CACERT", value_name = "PATH")]
+    cacert: Option<Sourced<String>>,
+    /// Client certificate of the root user. Not needed with kubeadm, whose hosts have their own.
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "PATH")]
+    cert: Option<Sourced<String>>,
+    /// Key of that certificate.
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "PATH")]
+    key: Option<Sourced<String>>,
+    #[command(flatten)]
+    login: LoginFlags,
+    #[command(flatten)]
+    consent: ConsentFlags,
+}
 
 /// What the command line and the cluster's directory give a migration.
 struct MigrationInputs {
@@ -70,12 +84,13 @@ fn open(root: &Path) -> anyhow::Result<Directory> {
 }
 
 impl MigrationInputs {
-    /// Reads the command line of a migration towards `goal`.
-    fn read(arguments: &Arguments, goal: Server) -> Result<Self, CommandError> {
-        let root = directory_operand(arguments);
+    /// Reads the command line of a migration towards `goal`. `own_flags` are those of its command alone, as
+    /// a message may show them.
+    fn read(arguments: &MigrationFlags, goal: Server, own_flags: Vec<String>) -> Result<Self, CommandError> {
+        let root = Path::new(&arguments.dir);
         let directory = open(root)?;
         let known = directory.has(cluster_env::FILE).then(|| ClusterEnv::read(&directory)).transpose()?;
-        let named_addresses = arguments.operands[1..].iter().map(|operand| checked_address(operand));
+        let named_addresses = arguments.addresses.iter().map(|operand| checked_address(operand));
         let mut addresses = named_addresses.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
         if addresses.is_empty() {
             let members = known.iter().flat_map(|known| &known.members);
@@ -88,17 +103,12 @@ impl MigrationInputs {
                 "it requires the address of each member's host, unless the cluster directory lists them",
             ));
         }
-        let ssh_user = arguments.supplied("ssh-user").or(known.as_ref().map(|known| &*known.ssh_user));
+        let ssh_user = nonempty(&arguments.ssh_user).or(known.as_ref().map(|known| &*known.ssh_user));
         let is_default_user = ssh_user.is_none();
         let ssh_user = ssh_user.unwrap_or("root");
         check_login(ssh_user).map_err(syntax_error)?;
-        let unit = arguments.typed("unit", |name| match name.trim_end_matches(".service") {
-            name if is_name_for_etcd(name) => Ok(name.to_owned()),
-            _ => Err("it must name etcd's unit"),
-        })?;
         let options = Options {
-            unit,
-            is_in_place: goal == Server::Kelson && arguments.is_set("in-place")?,
+            unit: arguments.unit.clone(),
             login: read_login(arguments, &directory, known.as_ref(), goal)?,
             ..Options::default()
         };
@@ -106,16 +116,16 @@ impl MigrationInputs {
         let mark = first_member.map(|name| directory.read_if_present(&format!("{name}/{CLUSTER_ID_FILE}")));
         Ok(Self {
             root: root.to_owned(),
-            quoted_root: shell_word(&arguments.operands[0]),
-            command: command_line(arguments, goal),
+            quoted_root: shell_word(&arguments.dir),
+            command: command_line(arguments, goal, own_flags),
             addresses,
             access: Access {
                 ssh_user: ssh_user.to_owned(),
                 is_default_user,
-                binary: Binary::new(arguments.path(BINARY.name), Recipients::All)?,
+                binary: Binary::new(arguments.binary.clone(), Recipients::All)?,
                 options,
             },
-            consent: shared::consent(arguments)?,
+            consent: arguments.consent.consent(),
             record: Record::read(root)?,
             cluster_mark: mark.transpose()?.flatten(),
             has_directory: known.is_some(),
@@ -271,53 +281,61 @@ impl MigrationInputs {
 }
 
 /// Returns the command as a shell reads it, without a password.
-fn command_line(arguments: &Arguments, goal: Server) -> String {
-    let is_adoption = goal == Server::Kelson;
-    let mut words = vec![format!("kelson cluster {}", if is_adoption { "adopt" } else { "leave" })];
-    words.extend(arguments.operands.iter().map(|operand| shell_word(operand)));
-    let own_flags: &[&str] = if is_adoption { &["archive-url"] } else { &[] };
-    for name in ["image", "ssh-user", "unit", "binary", "cacert", "cert", "key"].iter().chain(own_flags) {
-        words.extend(arguments.given(name).map(|value| format!("--{name} {}", shell_word(value))));
-    }
-    for assignment in is_adoption.then(|| arguments.all_given("set")).into_iter().flatten() {
-        let (name, value) = assignment.split_once('=').unwrap_or_default();
-        let value = if may_show(name, value) { value } else { "VALUE" };
-        words.push(format!("--set {}", shell_word(&format!("{name}={value}"))));
-    }
-    let user = arguments.given("user").and_then(|user| user.split(':').next());
-    words.extend(user.map(|name| format!("--user {}", shell_word(name))));
-    words.extend(
-        (is_adoption && arguments.is_set("in-place").unwrap_or_default()).then(|| "--in-place".to_owned()),
-    );
+fn command_line(arguments: &MigrationFlags, goal: Server, own_flags: Vec<String>) -> String {
+    let mut words =
+        vec![format!("kelson cluster {}", if goal == Server::Kelson { "adopt" } else { "leave" })];
+    words.extend([&arguments.dir].into_iter().chain(&arguments.addresses).map(|operand| shell_word(operand)));
+    words.extend(own_flags);
+    let flags = [
+        ("--ssh-user", arguments.ssh_user.as_deref()),
+        ("--unit", arguments.unit.as_deref()),
+        ("--binary", arguments.binary.as_deref().and_then(Path::to_str)),
+        ("--cacert", given(&arguments.cacert)),
+        ("--cert", given(&arguments.cert)),
+        ("--key", given(&arguments.key)),
+        ("--user", given(&arguments.login.user).and_then(|user| user.split(':').next())),
+    ];
+    words.extend(flags.into_iter().filter_map(|(flag, value)| shown_flag(flag, value)));
     words.join(" ")
+}
+
+/// Returns `flag` with its `value` as a shell reads them, if it has one.
+fn shown_flag(flag: &str, value: Option<&str>) -> Option<String> {
+    Some(format!("{flag} {}", shell_word(value?)))
 }
 
 /// Reads root's credentials. A migration to Kelson takes etcd's from the `ETCDCTL_*` variables. Otherwise, as
 /// in the other commands, only a flag takes the place of the directory's files, which `known` names.
 fn read_login(
-    arguments: &Arguments,
+    arguments: &MigrationFlags,
     directory: &Directory,
     known: Option<&ClusterEnv>,
     goal: Server,
 ) -> anyhow::Result<Login> {
-    let read = |flag: &str, own_path: fn(&ClusterEnv) -> &String| {
+    let read = |flag, own_path: fn(&ClusterEnv) -> &String| {
         let own = known.and_then(|known| std::fs::read(directory.path(own_path(known))).ok());
-        match arguments.path(flag) {
-            Some(path) if own.is_none() || arguments.is_given(flag) || goal == Server::Kelson => {
-                std::fs::read(&path).map(Some).with_context(|| format!("cannot read {}", path.display()))
+        match supplied(flag) {
+            Some(path) if own.is_none() || given(flag).is_some() || goal == Server::Kelson => {
+                std::fs::read(path).map(Some).with_context(|| format!("cannot read {path}"))
             }
             _ => Ok(own),
         }
     };
-    let key_pair = read("cert", |known| &known.certificate_file)?.zip(read("key", |known| &known.key_file)?);
-    let user = arguments.supplied("user").or(known.and_then(|known| known.user.as_deref()));
+    let key_pair = read(&arguments.cert, |known| &known.certificate_file)?
+        .zip(read(&arguments.key, |known| &known.key_file)?);
+    let user = supplied(&arguments.login.user).or(known.and_then(|known| known.user.as_deref()));
     Ok(Login {
-        bundle: read("cacert", |known| &known.ca_file)?,
+        bundle: read(&arguments.cacert, |known| &known.ca_file)?,
         key_pair,
         password: user
-            .map(|user| connection::credentials(user, arguments.supplied("password")))
+            .map(|user| connection::credentials(user, nonempty(&arguments.login.password)))
             .transpose()?,
     })
+}
+
+fn parse_unit(text: &str) -> Result<String, &'static str> {
+    let name = text.trim_end_matches(".service");
+    is_name_for_etcd(name).then(|| name.to_owned()).ok_or("it must name etcd's unit")
 }
 
 /// Parses the value of `--image`, which becomes a word of a manifest.

@@ -7,18 +7,16 @@
 mod survey;
 
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::{ETCDCTL, Flag};
+use clap::Args;
 use kelson_commands::common::output::CommandError;
+use kelson_commands::common::values::{Sourced, given, nonempty, supplied};
 use kelson_shared::base::escape::shell_word;
 
 use self::survey::Survey;
-use super::shared::{self, BINARY, CONSENT, LOGIN};
+use super::shared::{self, ConsentFlags, LoginFlags};
 use crate::cluster::desired::binary::{Binary, Recipients};
 use crate::cluster::desired::checked_address;
 use crate::cluster::forecast::Forecast;
@@ -28,41 +26,51 @@ use crate::cluster::{deployments, notices, plan};
 use crate::setup::cluster_env::{self, ClusterEnv};
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::Directory;
-use crate::setup::names::check_login;
+use crate::setup::names::parse_login;
 use crate::setup::pull::{self, Listing, Login, Update};
 use crate::setup::secrets::CLUSTER_ID_FILE;
-use crate::setup::{directory_operand, syntax_error};
+use crate::setup::syntax_error;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "cluster pull",
-    synopsis: "DIR [ADDRESS...] [flags]",
-    summary: "Update the cluster directory from the hosts, or write a new one.",
-    about: "Fetch the member list, the members' settings and certificates, the data keys and the revocations \
-         from the hosts. One ADDRESS is enough to find the others. This also takes over a cluster that was \
-         set up by hand.\n\
-         The command needs SSH access, but neither a quorum nor a valid certificate, and restarts nothing. \
-         The files that it replaces are kept in DIR/.pulled. It cannot fetch the keys of the CAs or of the \
-         archive, because no host has them.",
-    takes: Takes::Between(1, usize::MAX, "a directory"),
-    flags: &[&[
-        Flag::value("ssh-user", "", "The SSH user; by default the SSH_USER of the cluster directory, or else \
-             root. A user other than root needs sudo without a password."),
-        BINARY.help("The kelson binary that examines a static pod on its node; by default the running one."),
-    ], &Flag::with_variables(ETCDCTL, [
-        Flag::value("cacert", "", "CA bundle that verifies the members, for a directory that has none."),
-        Flag::value("cert", "", "Client certificate of the root user, which is copied if the cluster directory has no valid one."),
-        Flag::value("key", "", "Key of that certificate."),
-    ]), &LOGIN, CONSENT],
-    run,
-};
+/// Update the cluster directory from the hosts, or write a new one.
+///
+/// Fetch the member list, the members' settings and certificates, the data keys and the revocations from the
+/// hosts. One ADDRESS is enough to find the others. This also takes over a cluster that was set up by hand.
+///
+/// The command needs SSH access, but neither a quorum nor a valid certificate, and restarts nothing. The
+/// files that it replaces are kept in DIR/.pulled. It cannot fetch the keys of the CAs or of the archive,
+/// because no host has them.
+#[derive(Args)]
+pub struct Pull {
+    dir: String,
+    #[arg(value_name = "ADDRESS")]
+    addresses: Vec<String>,
+    /// The SSH user; by default the SSH_USER of the cluster directory, or else root. A user other than root
+    /// needs sudo without a password.
+    #[arg(long, value_name = "USER", value_parser = parse_login)]
+    ssh_user: Option<String>,
+    /// The kelson binary that examines a static pod on its node; by default the running one.
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// CA bundle that verifies the members, for a directory that has none.
+    #[arg(long, env = "ETCDCTL_CACERT", value_name = "PATH")]
+    cacert: Option<Sourced<String>>,
+    /// Client certificate of the root user, which is copied if the cluster directory has no valid one.
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "PATH")]
+    cert: Option<Sourced<String>>,
+    /// Key of that certificate.
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "PATH")]
+    key: Option<Sourced<String>>,
+    #[command(flatten)]
+    login: LoginFlags,
+    #[command(flatten)]
+    consent: ConsentFlags,
+}
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let consent = shared::consent(arguments)?;
-    let root = directory_operand(arguments);
-    let addresses = arguments.operands[1..].iter().map(|operand| checked_address(operand));
+pub(super) fn run(arguments: &Pull) -> Result<(), CommandError> {
+    let consent = arguments.consent.consent();
+    let root = Path::new(&arguments.dir);
+    let addresses = arguments.addresses.iter().map(|operand| checked_address(operand));
     let addresses = addresses.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
-    let ssh_user = arguments.typed("ssh-user", |user| check_login(user).map(|()| user.to_owned()))?;
     let mut survey = {
         let directory = open(root)?;
         if addresses.is_empty() && !directory.has(cluster_env::FILE) {
@@ -70,10 +78,10 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
                 "a new directory needs the address of a host, as in: kelson cluster pull my-cluster 10.0.0.1",
             ));
         }
-        let binary = Binary::new(arguments.path(BINARY.name), Recipients::WithoutBinary)?;
-        Survey::of(&directory, &addresses, ssh_user.as_deref(), binary)?
+        let binary = Binary::new(arguments.binary.clone(), Recipients::WithoutBinary)?;
+        Survey::of(&directory, &addresses, arguments.ssh_user.as_deref(), binary)?
     };
-    let mut login = read_login(arguments, root, ssh_user)?;
+    let mut login = read_login(arguments, root)?;
     if let Some(own) = survey.kubeadm_login() {
         login.fall_back_on(own.bundle, own.key_pair);
     }
@@ -89,7 +97,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         update = pull::plan(&mut directory, &survey.installations(), Some(&listing), &login)?;
     }
 
-    let quoted_path = shell_word(&arguments.operands[0]);
+    let quoted_path = shell_word(&arguments.dir);
     let mut lines = match &observation {
         Ok(world) => states(world, &directory)?,
         Err(cause) => vec![format!(
@@ -123,36 +131,34 @@ fn open(root: &Path) -> anyhow::Result<Directory> {
 }
 
 /// Reads the files that the flags and the `ETCDCTL_*` variables name.
-fn read_login(arguments: &Arguments, root: &Path, ssh_user: Option<String>) -> Result<Login, CommandError> {
-    let read = |flag: &str| match arguments.path(flag).map(|path| (std::fs::read(&path), path)) {
+fn read_login(arguments: &Pull, root: &Path) -> Result<Login, CommandError> {
+    let read = |flag| match supplied(flag).map(|path| (std::fs::read(path), path)) {
         // The shell may still have the variables of the directory that is lost.
-        Some((Err(_), _)) if !arguments.is_given(flag) => Ok(None),
-        Some((contents, path)) => {
-            contents.map(Some).with_context(|| format!("cannot read {}", path.display()))
-        }
+        Some((Err(_), _)) if given(flag).is_none() => Ok(None),
+        Some((contents, path)) => contents.map(Some).with_context(|| format!("cannot read {path}")),
         None => Ok(None),
     };
     let directory = open(root)?;
     let has_certificate =
         directory.has(cluster_env::FILE) && directory.has(&ClusterEnv::read(&directory)?.certificate_file);
     // As in the other commands, a variable does not take the place of the directory's certificate.
-    let user = if has_certificate { arguments.given("user") } else { arguments.supplied("user") };
-    let name = |user: &str| match arguments.supplied("password") {
+    let user = if has_certificate { given(&arguments.login.user) } else { supplied(&arguments.login.user) };
+    let name = |user: &str| match nonempty(&arguments.login.password) {
         Some(_) => user.to_owned(),
         None => user.split(':').next().unwrap_or_default().to_owned(),
     };
     Ok(Login {
-        ssh_user,
-        bundle: read("cacert")?,
-        key_pair: read("cert")?.zip(read("key")?),
+        ssh_user: arguments.ssh_user.clone(),
+        bundle: read(&arguments.cacert)?,
+        key_pair: read(&arguments.cert)?.zip(read(&arguments.key)?),
         user: user.map(name),
     })
 }
 
 /// Observes the cluster as the other commands will with the planned `directory`.
-fn observe(arguments: &Arguments, directory: &Directory, survey: &Survey) -> anyhow::Result<World> {
-    let login = shared::login(arguments, directory)?;
-    let mut cluster = shared::observe(directory, login, arguments.path(BINARY.name))?;
+fn observe(arguments: &Pull, directory: &Directory, survey: &Survey) -> anyhow::Result<World> {
+    let login = shared::login(&arguments.login, directory)?;
+    let mut cluster = shared::observe(directory, login, arguments.binary.clone())?;
     // The machines may not have the directory's id yet, and the survey has found out whose they are.
     let unmarked_addresses = survey.unmarked_addresses();
     for site in &mut cluster.sites {

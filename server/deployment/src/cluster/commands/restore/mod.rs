@@ -4,13 +4,13 @@ mod access;
 mod bucket;
 mod snapshot;
 
-use std::io::Write;
-
 use anyhow::{anyhow, bail};
+use clap::Args;
+use kelson_shared::config::flags::quantity;
 use kelson_storage::revision::{WrongClock, checked_recovery_revision};
 
-use self::snapshot::{Snapshot, Source};
-use super::shared::{self, CONNECTION, CONSENT, WITHOUT};
+use self::snapshot::{Snapshot, SnapshotFlags, Source};
+use super::shared::{self, ClusterFlags, ConsentFlags, Without};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::record::{Record, Restore};
 use crate::cluster::desired::{DesiredMember, Layout, initial_cluster};
@@ -19,9 +19,6 @@ use crate::cluster::run::{Consent, Run};
 use crate::cluster::world::{Goal, Recovery, Role, World};
 use crate::setup::secrets::new_token;
 use kelson_commands::backup::snapshot::revision::unix_microseconds;
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::{Flag, IDENTITY};
 use kelson_commands::common::output::CommandError;
 
 /// The warning of a run that continues an interrupted restore.
@@ -39,40 +36,45 @@ const SUPERSEDED_REFUSAL: &str = "the interrupted restore is obsolete, because a
      members' data in the meantime. Nothing was restored. 'kelson cluster apply' starts and checks that \
      cluster. Another restore would discard all of its writes";
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "cluster restore",
-    synopsis: "DIR (FILE | --at TIME) [flags]",
-    summary: "Restore all members from a snapshot, or from the archive.",
-    about: "Stop all members, restore the snapshot FILE or a point in time from the archive on each, and \
-         start them. Every later write is lost. The old data is kept as member.replaced. The revision jumps \
-         ahead, so that clients list again.\n\
-         The command refuses to run while a host that --without does not name is unreachable over SSH.\n\
-         A backup that would turn auth off, or bring back a user or a permission, is refused. Users keep \
-         their present passwords, for which DIR may need room for a copy of the backup. Running the \
-         command again finishes an interrupted restore, but starts a new one after a finished restore.",
-    takes: Takes::Between(1, 2, "a directory, and a snapshot or --at"),
-    flags: &[&[
-        Flag::value("at", "", "Point-in-time recovery from the archive: a time, such as 2026-03-08T09:02:10Z \
-             or '10m ago', or `latest`."),
-        Flag::value("timeline", "", "A prefix of a timeline's id; required if several timelines cover that time."),
-        IDENTITY.help("File with the private age key of an encrypted backup or archive; by default DIR/archive.key."),
-        Flag::value("new-revision", "", "The revision to start at; by default one derived from the local clock."),
-        Flag::switch("skip-hash-check", "false", "Accept a FILE without a SHA-256 digest, such as a copy of etcd's member/snap/db."),
-        Flag::switch("allow-weaker-auth", "false", "Restore even if that turns auth off, or brings back a user, a permission or a password that the cluster no longer has."),
-        WITHOUT,
-    ], CONSENT, CONNECTION],
-    run,
-};
+/// Restore all members from a snapshot, or from the archive.
+///
+/// Stop all members, restore the snapshot FILE or a point in time from the archive on each, and start them.
+/// Every later write is lost. The old data is kept as member.replaced. The revision jumps ahead, so that
+/// clients list again.
+///
+/// The command refuses to run while a host that --without does not name is unreachable over SSH.
+///
+/// A backup that would turn auth off, or bring back a user or a permission, is refused. Users keep their
+/// present passwords, for which DIR may need room for a copy of the backup. Running the command again
+/// finishes an interrupted restore, but starts a new one after a finished restore.
+#[derive(Args)]
+#[command(override_usage = "kelson cluster restore DIR (FILE | --at TIME) [flags]")]
+pub struct RestoreFlags {
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    #[command(flatten)]
+    snapshot: SnapshotFlags,
+    /// The revision to start at; by default one derived from the local clock.
+    #[arg(long, value_name = "N", value_parser = quantity::unsigned)]
+    new_revision: Option<u64>,
+    /// Restore even if that turns auth off, or brings back a user, a permission or a password that the
+    /// cluster no longer has.
+    #[arg(long)]
+    allow_weaker_auth: bool,
+    #[command(flatten)]
+    without: Without,
+    #[command(flatten)]
+    consent: ConsentFlags,
+}
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let source = Source::of(arguments)?;
-    let excluded_members = shared::excluded_members(arguments)?;
-    let mut directory = shared::open(arguments)?;
-    let consent = shared::consent(arguments)?;
+pub(super) fn run(arguments: &RestoreFlags) -> Result<(), CommandError> {
+    let source = Source::of(&arguments.snapshot)?;
+    let excluded_members = arguments.without.members();
+    let mut directory = arguments.cluster.open()?;
+    let consent = arguments.consent.consent();
     let locations = Layout::locations(&directory)?;
     let task = |member: &DesiredMember| shared::task_in_recovery(member, &excluded_members);
-    let mut cluster = shared::connect_for_recovery(arguments, &mut directory, locations, task)?;
+    let mut cluster = shared::connect_for_recovery(&arguments.cluster, &mut directory, locations, task)?;
     cluster.sites.iter_mut().for_each(Site::expect_restore);
     shared::prepare_new_members(&mut cluster, &mut directory)?;
     let world = cluster.world();
@@ -93,7 +95,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         ));
     }
     let initial_cluster = initial_cluster(voters.iter());
-    let requested_revision = arguments.number("new-revision")?;
+    let requested_revision = arguments.new_revision;
     let previous_record = Record::read(directory.root())?;
 
     let (record, new_snapshot) = match previous_record {
@@ -107,7 +109,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
             (record, None)
         }
         superseded_record => {
-            let snapshot = source.fetch(arguments, &directory, &voters[0])?;
+            let snapshot = source.fetch(&arguments.snapshot, &directory, &voters[0])?;
             let revision = starting_revision(&cluster, &snapshot, requested_revision)?;
             let restore = Restore {
                 source: source.name(),
@@ -132,7 +134,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
         ..Goal::default()
     };
 
-    cluster.allows_weaker_auth = arguments.is_set("allow-weaker-auth")?;
+    cluster.allows_weaker_auth = arguments.allow_weaker_auth;
     let auth_warnings = match &new_snapshot {
         Some(snapshot) => access::check(&snapshot.access, &cluster, cluster.allows_weaker_auth)
             .map_err(|cause| anyhow!("{cause}. Nothing was changed"))?,

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow};
+use clap::Args;
 use kelson_commands::backup::snapshot::access::Access;
 use kelson_commands::backup::snapshot::input::Input;
-use kelson_commands::common::arguments::{Arguments, environment};
 use kelson_commands::common::output::CommandError;
 use kelson_commands::common::progress;
+use kelson_commands::common::values::environment;
 use kelson_shared::base::envelope::{AGE_MAGIC, Identities};
 use kelson_storage::etcd::{Database, Status};
 use tempfile::TempPath;
@@ -23,6 +24,25 @@ use crate::cluster::desired::record::{Record, SNAPSHOT_COPY};
 use crate::cluster::run::tell;
 use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::directory::Directory;
+
+/// The operand and the flags that name the data of a restore.
+#[derive(Args)]
+pub(super) struct SnapshotFlags {
+    file: Option<PathBuf>,
+    /// Point-in-time recovery from the archive: a time, such as 2026-03-08T09:02:10Z or '10m ago', or
+    /// `latest`.
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// A prefix of a timeline's id; required if several timelines cover that time.
+    #[arg(long, value_name = "ID")]
+    timeline: Option<String>,
+    /// File with the private age key of an encrypted backup or archive; by default DIR/archive.key.
+    #[arg(long, value_name = "PATH")]
+    identity: Option<PathBuf>,
+    /// Accept a FILE without a SHA-256 digest, such as a copy of etcd's member/snap/db.
+    #[arg(long)]
+    skip_hash_check: bool,
+}
 
 /// Where the data of a restore comes from.
 pub(super) enum Source {
@@ -50,9 +70,10 @@ pub(super) struct Snapshot {
 }
 
 impl Source {
-    pub(super) fn of(arguments: &Arguments) -> Result<Self, CommandError> {
-        let flag = |name: &str| arguments.given(name).map(|value| format!("--{name}={value}"));
-        match (arguments.operands.get(1), flag("at"), flag("timeline")) {
+    pub(super) fn of(arguments: &SnapshotFlags) -> Result<Self, CommandError> {
+        let at = arguments.at.as_ref().map(|time| format!("--at={time}"));
+        let timeline = arguments.timeline.as_ref().map(|id| format!("--timeline={id}"));
+        match (&arguments.file, at, timeline) {
             (Some(file), None, None) => Ok(Self::File(std::path::absolute(file)?)),
             (None, Some(at), timeline) => Ok(Self::Archive([at].into_iter().chain(timeline).collect())),
             _ => Err(CommandError::syntax("it requires either a snapshot or --at")),
@@ -74,12 +95,12 @@ impl Source {
     /// Exports or decrypts the snapshot if necessary, and verifies it. `member` has the archive's settings.
     pub(super) fn fetch(
         &self,
-        arguments: &Arguments,
+        arguments: &SnapshotFlags,
         directory: &Directory,
         member: &DesiredMember,
     ) -> Result<Snapshot, CommandError> {
         let default_identity = directory.has(ARCHIVE_KEY).then(|| directory.path(ARCHIVE_KEY));
-        let identity = arguments.path("identity").or(default_identity);
+        let identity = arguments.identity.clone().or(default_identity);
         let root = std::path::absolute(directory.root())?;
         let (copy, final_path) = match self {
             Self::File(path) => {
@@ -97,7 +118,7 @@ impl Source {
             }
         };
         let current_path = copy.as_deref().unwrap_or(&final_path);
-        let (database, status) = verify(current_path, arguments)
+        let (database, status) = verify(current_path, arguments.skip_hash_check)
             .map_err(|cause| anyhow!("{cause}. There is no snapshot to restore, and nothing was changed"))?;
         let (newest_revision, _) = database.newest()?;
         Ok(Snapshot {
@@ -114,9 +135,9 @@ impl Source {
 }
 
 /// Reads the whole snapshot at `path`, and refuses what a machine's `kelson snapshot restore` would refuse.
-fn verify(path: &Path, arguments: &Arguments) -> Result<(Database, Status), CommandError> {
+fn verify(path: &Path, skips_hash_check: bool) -> Result<(Database, Status), CommandError> {
     let database = Input::open_verified_at(path)?;
-    if !database.has_digest() && !arguments.is_set("skip-hash-check")? {
+    if !database.has_digest() && !skips_hash_check {
         return Err(anyhow!(
             "{} has no SHA-256 digest: it is truncated, or is a copy of etcd's member/snap/db, which needs --skip-hash-check",
             path.display()

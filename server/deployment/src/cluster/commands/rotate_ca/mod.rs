@@ -9,11 +9,10 @@
 
 mod evidence;
 
-use std::io::Write;
-
 use anyhow::anyhow;
+use clap::Args;
 
-use super::shared::{self, CONNECTION, CONSENT};
+use super::shared::{self, ClusterFlags, ConsentFlags};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::{Layout, Scope};
 use crate::cluster::notices;
@@ -21,39 +20,42 @@ use crate::cluster::run::{Consent, Run, tell};
 use crate::cluster::world::{Goal, Intent, Restarts};
 use crate::setup::directory::Directory;
 use crate::setup::rotation::{Rotation, Stage};
-use kelson_commands::common::arguments::Arguments;
-use kelson_commands::common::command::{Command, Takes};
-use kelson_commands::common::flag::Flag;
 use kelson_commands::common::output::CommandError;
 
-#[rustfmt::skip]
-pub(super) const COMMAND: Command = Command {
-    name: "cluster rotate-ca",
-    synopsis: "DIR [flags]",
-    summary: "Replace both CAs, and the keys of all members and clients.",
-    about: "Run this command twice. The first run makes the members accept two new CAs beside the old ones, \
-         issues new keys to the peers and the clients, and lists the files that each application needs.\n\
-         The second run checks that no client has used the old CA within the last day. It then issues new \
-         keys to the servers, drops the old CAs, and restarts the members one at a time. The old keys are \
-         kept in DIR/.rotations.\n\
-         A member forgets its clients when it restarts, so the second run then waits until each client has \
-         connected again. It cannot tell apart two programs with the same name and address.",
-    takes: Takes::Operands(&["directory"]),
-    flags: &[&[Flag::switch("force", "false", "Drop the old CAs even if clients may still use them, or if they have expired.")], CONSENT, CONNECTION],
-    run,
-};
+/// Replace both CAs, and the keys of all members and clients.
+///
+/// Run this command twice. The first run makes the members accept two new CAs beside the old ones, issues new
+/// keys to the peers and the clients, and lists the files that each application needs.
+///
+/// The second run checks that no client has used the old CA within the last day. It then issues new keys to
+/// the servers, drops the old CAs, and restarts the members one at a time. The old keys are kept in
+/// DIR/.rotations.
+///
+/// A member forgets its clients when it restarts, so the second run then waits until each client has
+/// connected again. It cannot tell apart two programs with the same name and address.
+#[derive(Args)]
+pub struct RotateCa {
+    /// Drop the old CAs even if clients may still use them, or if they have expired.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    consent: ConsentFlags,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
 
-fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
-    let consent = shared::consent(arguments)?;
-    let is_forced = arguments.is_set("force")?;
+pub(super) fn run(arguments: &RotateCa) -> Result<(), CommandError> {
+    let consent = arguments.consent.consent();
+    let is_forced = arguments.force;
     shared::leave_to_kubeadm(
-        &shared::open(arguments)?,
+        &arguments.cluster.open()?,
         "It owns their certificates, which 'kubeadm certs renew' renews on each node",
     )?;
     let (mut directory, unfinished_rotation) = open(arguments, consent)?;
     let locations = Layout::locations(&directory)?;
-    let mut cluster =
-        shared::connect(arguments, &mut directory, locations, |_| (Intent::Keep, Scope::Certificates))?;
+    let mut cluster = shared::connect(&arguments.cluster, &mut directory, locations, |_| {
+        (Intent::Keep, Scope::Certificates)
+    })?;
     let (mut rotation, mut warnings) =
         plan_first_stage(&cluster, &mut directory, unfinished_rotation, is_forced)?;
     cluster.reload(&directory)?;
@@ -67,7 +69,7 @@ fn run(arguments: &Arguments, _: &mut dyn Write) -> Result<(), CommandError> {
     while leftovers.is_empty() {
         // Only neighboring stages work together. A member that fell two behind would lose its peers.
         evidence::await_files(&run.cluster)?;
-        let mut directory = shared::open(arguments)?;
+        let mut directory = arguments.cluster.open()?;
         rotation.advance(&mut directory)?;
         let is_end_of_run = matches!(rotation.stage, Stage::Applications | Stage::Done);
         if is_end_of_run {
@@ -144,8 +146,8 @@ fn plan_first_stage(
 
 /// Opens the directory, and returns its unfinished rotation. If an earlier run was killed between two files
 /// of a stage, this writes the others first, because the commands' own key may not match its certificate.
-fn open(arguments: &Arguments, consent: Consent) -> Result<(Directory, Option<Rotation>), CommandError> {
-    let mut directory = shared::open(arguments)?;
+fn open(arguments: &RotateCa, consent: Consent) -> Result<(Directory, Option<Rotation>), CommandError> {
+    let mut directory = arguments.cluster.open()?;
     let Some(rotation) = Rotation::unfinished(&directory)? else {
         return Ok((directory, None));
     };
@@ -159,7 +161,7 @@ fn open(arguments: &Arguments, consent: Consent) -> Result<(Directory, Option<Ro
         for stem in clients {
             tell(&format!("Issued a new {stem}.crt and {stem}.key."))?;
         }
-        directory = shared::open(arguments)?;
+        directory = arguments.cluster.open()?;
         let rotation = Rotation::unfinished(&directory)?;
         return Ok((directory, rotation));
     }
