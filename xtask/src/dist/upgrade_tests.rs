@@ -180,11 +180,11 @@ fn the_upgrade_steps_name_each_flag_whose_default_has_changed() {
             later_releases.split("\n### ").filter(|section| section.starts_with("Upgrade steps")).collect();
         let [old, new] = ["old", "new"].map(|name| flag_defaults(&scratch.path().join(name)));
         assert!(old.len() > 100);
+        let page = fs::read_to_string(scratch.path().join("new/docs/flags.md")).unwrap();
         for (flag, default) in old {
-            assert!(
-                new.get(&flag) == Some(&default) || steps.contains(&flag),
-                "{flag} was {default} in {version}"
-            );
+            // The page names a flag that has no effect, or is refused, without its default.
+            let is_unchanged = new.get(&flag).map_or_else(|| page.contains(&flag), |new| *new == default);
+            assert!(is_unchanged || steps.contains(&flag), "{flag} was {default} in {version}");
         }
     }
 }
