@@ -1,8 +1,8 @@
-//! Generates the flag and feature gate tables of `docs/flags.md`, and tests that they are current.
+//! Generates the lists of flags and feature gates of `docs/flags.md`, and tests that they are current.
 //!
-//! To regenerate them: `KELSON_UPDATE_DOCS=1 cargo test -p kelson-member --lib flags::reference`.
+//! To regenerate them: `KELSON_UPDATE_DOCS=1 cargo test -p kelson-shared --lib flags::reference`.
 
-use super::{FORMER_NAMES, Flag, Support, TABLE};
+use super::{FORMER_NAMES, Flag, Support, TABLE, all};
 use crate::config::feature_gates::{GATES, Gate};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/flags.md");
@@ -22,61 +22,62 @@ fn the_configuration_page_matches_the_flag_table() {
     assert!(
         found == expected,
         "docs/flags.md is out of date; regenerate it with\n\
-         KELSON_UPDATE_DOCS=1 cargo test -p kelson-member --lib flags::reference"
+         KELSON_UPDATE_DOCS=1 cargo test -p kelson-shared --lib flags::reference"
     );
 }
 
 fn reference() -> String {
     let mut text = String::new();
     for (group, flags) in TABLE {
-        text += &format!("\n### {group}\n\n| flag | default | status | description |\n|---|---|---|---|\n");
-        text.extend(flags.iter().map(flag_row));
+        text += &format!("\n## {group}\n\n| flag | default | description |\n|---|---|---|\n");
+        text.extend(flags.iter().filter(|flag| flag.standing == Support::Served).map(flag_row));
     }
-    text += "\n### Feature gates\n\n| gate | default | status | description | former flag |\n";
-    text += "|---|---|---|---|---|\n";
-    text.extend(GATES.iter().map(gate_row));
-    text += "\n### Former flag names\n\n";
-    text += "These flags are also accepted as `--experimental-<name>`, with a deprecation warning:\n\n";
-    text.extend(FORMER_NAMES.iter().map(|name| format!("* `--{name}`\n")));
+    let (served_gates, idle_gates): (Vec<_>, Vec<_>) =
+        GATES.iter().partition(|gate| gate.without_effect.is_none());
+    text += "\n## Feature gates\n\n`--feature-gates` also accepts `AllAlpha` and `AllBeta`, \
+             which set every gate of that stage.\n\n";
+    text += "| gate | default | description |\n|---|---|---|\n";
+    text.extend(served_gates.into_iter().map(gate_row));
+
+    text += "\n## Flags without effect\n\nIf one of these has a value other than its default, the member starts, and logs \
+             `setting has no effect` with the reason:\n\n";
+    text += &names(
+        all().filter(|flag| matches!(flag.standing, Support::WithoutEffect(_))).map(|flag| flag.name),
+        "--",
+    );
+    text += "\nThe same holds for these feature gates:\n\n";
+    text += &names(idle_gates.iter().map(|gate| gate.name), "");
+
+    text += "\n## Refused flags\n\nIgnoring these would be unsafe, so any value other than the default \
+             fails the start with exit code 1:\n\n";
+    text += &names(all().filter(|flag| flag.standing == Support::NotServed).map(|flag| flag.name), "--");
+
+    text += "\n## Former flag names\n\nThese flags are also accepted as `--experimental-<name>`, \
+             with a deprecation warning:\n\n";
+    text += &names(FORMER_NAMES.iter().copied(), "--");
+    text += "\nThese flags set a feature gate:\n\n";
+    let gates = GATES.iter().filter(|gate| !gate.former_flag.is_empty());
+    text.extend(gates.map(|gate| format!("* `--experimental-{}`: `{}`\n", gate.former_flag, gate.name)));
     text + "\n"
 }
 
 fn flag_row(flag: &Flag) -> String {
-    // `--help` quotes literal values with apostrophes; Markdown would take their `<name>` for HTML.
-    let usage = flag.usage.replace('<', "&lt;");
-    let (status, description) = match flag.standing {
-        Support::Served => ("served", usage),
-        Support::WithoutEffect(reason) => ("no effect", sentence(reason)),
-        Support::NotServed => ("refused", usage),
-    };
-    let (name, default) = (flag.name, code("", flag.default));
-    format!("| `--{name}` | {default} | {status} | {description} |\n")
+    let default = if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
+    // The help quotes literal values with apostrophes; Markdown would take their `<name>` for HTML.
+    format!("| `--{}` | {default} | {} |\n", flag.name, flag.usage.replace('<', "&lt;"))
 }
 
 fn gate_row(gate: &Gate) -> String {
-    let (status, description) = match gate.without_effect {
-        Some(reason) => ("no effect", sentence(reason)),
-        None if gate.name == "LeaseCheckpoint" => (
-            "served",
-            "[Lease checkpoints](reference/guarantees.md#leases-locks-and-elections). Off by default in etcd.".to_owned(),
-        ),
-        None => ("served", "As in etcd.".to_owned()),
+    let description = match gate.name {
+        "LeaseCheckpoint" => {
+            "[Lease checkpoints](reference/guarantees.md#leases-locks-and-elections). Off by default in etcd."
+        }
+        _ => "As in etcd.",
     };
-    let (name, default) = (gate.name, gate.default);
-    let former = code("--experimental-", gate.former_flag);
-    format!("| `{name}` | `{default}` | {status} | {description} | {former} |\n")
+    format!("| `{}` | `{}` | {description} |\n", gate.name, gate.default)
 }
 
-/// Formats `prefix` and `text` as inline code; empty if `text` is.
-fn code(prefix: &str, text: &str) -> String {
-    if text.is_empty() {
-        return String::new();
-    }
-    format!("`{prefix}{text}`")
-}
-
-/// Capitalizes a reason and ends it with a period.
-fn sentence(reason: &str) -> String {
-    let (first, rest) = reason.split_at(1);
-    format!("{}{rest}.", first.to_ascii_uppercase())
+/// Returns a paragraph of `names`, each as code after `prefix`.
+fn names<'a>(names: impl Iterator<Item = &'a str>, prefix: &str) -> String {
+    names.map(|name| format!("`{prefix}{name}`")).collect::<Vec<_>>().join(", ") + "\n"
 }
