@@ -1,4 +1,4 @@
-//! `--feature-gates`: every gate of etcd 3.7, and how Kelson treats a non-default value.
+//! `--feature-gates`: every gate of etcd 3.7 and 3.8, and how Kelson treats a non-default value.
 
 /// How far etcd has brought a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub enum Stage {
 pub struct Gate {
     /// As `--feature-gates` spells it.
     pub name: &'static str,
-    /// Its stage in etcd 3.7.
+    /// Its stage in etcd.
     pub stage: Stage,
     /// Its value when nobody sets it.
     pub default: bool,
@@ -33,7 +33,7 @@ const fn gate(
     Gate { name, stage, default: matches!(stage, Stage::Beta), without_effect, former_flag }
 }
 
-/// All gates of etcd 3.7, by name.
+/// All gates, by name.
 pub const GATES: &[Gate] = &[
     gate(
         "CompactHashCheck",
@@ -61,6 +61,7 @@ pub const GATES: &[Gate] = &[
         "enable-lease-checkpoint-persist",
         Some("lease checkpoints are always persisted"),
     ),
+    gate("NonBlockingDefrag", Stage::Beta, "", Some("defragmentation does not block requests")),
     gate("PriorityRequest", Stage::Alpha, "", Some("requests are queued fairly by client; see --fairness")),
     gate("SetMemberLocalAddr", Stage::Alpha, "set-member-localaddr", None),
     gate(
@@ -174,6 +175,8 @@ mod tests {
         assert!(gates.enabled("CompactHashCheck"));
         assert!(!gates.enabled("LeaseCheckpoint"));
         assert!(!gates.enabled("FastLeaseKeepAlive"));
+        assert!(!gates.enabled("NonBlockingDefrag"));
+        assert!(FeatureGates::parse("NonBlockingDefrag=true").expect("valid").enabled("NonBlockingDefrag"));
         assert_eq!(FeatureGates::parse("").expect("valid"), FeatureGates::default());
     }
 

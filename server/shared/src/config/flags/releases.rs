@@ -74,8 +74,9 @@ const HISTORY: &[(Since, &[&str])] = &[
     ([31, NO, NO, NO], &["next-cluster-version-compatible"]),
 ];
 
-/// The feature gates that etcd 3.6 does not have.
-const GATES_SINCE_3_7: [&str; 2] = ["FastLeaseKeepAlive", "PriorityRequest"];
+/// The feature gates that etcd 3.6 does not have, each with the minor version that has added it.
+const NEWER_GATES: [(&str, u32); 3] =
+    [("FastLeaseKeepAlive", 7), ("PriorityRequest", 7), ("NonBlockingDefrag", 8)];
 
 /// The first patch releases with the fix of CVE-2026-33413, which requires a login for member lists and lease
 /// renewals, and the root role for compactions. Source: etcd's changelogs.
@@ -189,8 +190,10 @@ impl Release {
             }
             Kind::Bool => (go_value::parse_bool(value).is_ok(), "must be true or false"),
             Kind::Duration => (is_duration, "must be a duration in h, m, s or ms"),
-            Kind::Gates if self.minor < 7 => {
-                let gate = GATES_SINCE_3_7.into_iter().find(|gate| value.contains(gate))?;
+            Kind::Gates => {
+                let (gate, _) = NEWER_GATES
+                    .into_iter()
+                    .find(|(gate, since)| self.minor < *since && value.contains(gate))?;
                 return Some(format!("has the unknown gate {gate}"));
             }
             Kind::Text if name == "auto-compaction-retention" => (
@@ -264,6 +267,7 @@ mod tests {
         let line = "--quota-backend-bytes=-1 --election-timeout 5000 --auto-compaction-retention=8 --pre-vote \
                     --corrupt-check-time=24h --feature-gates=PriorityRequest=true";
         assert_eq!(refusals("3.7.1", line), [""; 0]);
+        assert_eq!(refusals("3.7.1", "--feature-gates=NonBlockingDefrag=true").len(), 1);
     }
 
     #[test]
