@@ -440,7 +440,15 @@ fn lacking_files(root: &Path) -> Option<String> {
     let paths = members
         .iter()
         .flat_map(|member| member.needed_files.iter().filter(|path| member.file_at(path).is_none()));
-    let paths = Vec::from_iter(paths.map(String::as_str).collect::<BTreeSet<_>>());
+    let mut paths: BTreeSet<_> = paths.cloned().collect();
+    if let Some(certificate) = members
+        .iter()
+        .find(|member| member.is_static_pod())
+        .and_then(|pod| pod.flattened.get("ETCD_CERT_FILE"))
+    {
+        paths = kubeadm::files_to_keep(certificate, paths);
+    }
+    let paths = Vec::from_iter(paths);
     (!paths.is_empty()).then(|| {
         format!(" Also keep a copy of the hosts' certificates and keys, which the directory lacks and a restore needs: {}.", paths.join(", "))
     })

@@ -1,4 +1,6 @@
-//! What kubeadm needs in order to keep Kelson's image.
+//! What kubeadm needs in order to keep Kelson's image, and to rebuild a control plane.
+
+use std::collections::BTreeSet;
 
 /// Returns the `imageRepository` and the `imageTag` from which kubeadm would build `image`.
 ///
@@ -39,9 +41,37 @@ pub(super) fn advice(image: &str, is_stacked: bool) -> Vec<String> {
     lines
 }
 
+/// Returns the files from which a control plane can be rebuilt. `needed_files` are those that its members
+/// read, among them `server_certificate`.
+///
+/// kubeadm issues the members' certificates again, but only with the keys of the CAs. Without the key of the
+/// service accounts, the tokens of the restored cluster would be invalid.
+pub(super) fn files_to_keep(
+    server_certificate: &str,
+    mut needed_files: BTreeSet<String>,
+) -> BTreeSet<String> {
+    let Some(pki) = server_certificate.strip_suffix("/etcd/server.crt") else {
+        return needed_files;
+    };
+    for file in ["ca.crt", "server.crt", "server.key", "peer.crt", "peer.key"] {
+        needed_files.remove(&format!("{pki}/etcd/{file}"));
+    }
+    needed_files.extend(["ca", "front-proxy-ca", "sa", "etcd/ca"].map(|stem| format!("{pki}/{stem}.*")));
+    needed_files
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restore_needs_the_keys_from_which_kubeadm_issues_the_others() {
+        let needed = ["/keys/data.key", "/pki/etcd/ca.crt", "/pki/etcd/peer.key", "/pki/etcd/server.crt"];
+        assert_eq!(
+            Vec::from_iter(files_to_keep("/pki/etcd/server.crt", needed.map(str::to_owned).into())),
+            ["/keys/data.key", "/pki/ca.*", "/pki/etcd/ca.*", "/pki/front-proxy-ca.*", "/pki/sa.*"]
+        );
+    }
 
     #[test]
     fn only_a_tag_that_kubeadm_can_parse_is_advised() {
