@@ -208,6 +208,9 @@ impl Certificate {
             &rcgen::PKCS_ECDSA_P521_SHA512,
             &rcgen::PKCS_ED25519,
             &rcgen::PKCS_RSA_SHA256,
+            &rcgen::PKCS_ML_DSA_44,
+            &rcgen::PKCS_ML_DSA_65,
+            &rcgen::PKCS_ML_DSA_87,
         ];
         let candidates =
             algorithms.map(|algorithm| PublicKey(info.subject_public_key.data.to_vec(), algorithm));

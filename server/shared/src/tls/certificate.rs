@@ -2,8 +2,9 @@
 //!
 //! The crypto provider enforces these limits by itself, but reports only a bad signature.
 //!
-//! Keys may be RSA of 2,048 to 8,192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519. Signatures may be RSA
-//! PKCS #1, RSA-PSS or ECDSA with SHA-256, SHA-384 or SHA-512, or Ed25519.
+//! Keys may be RSA of 2,048 to 8,192 bits, ECDSA on P-256, P-384 or P-521, Ed25519 or ML-DSA. Signatures may
+//! be RSA PKCS #1, RSA-PSS or ECDSA with SHA-256, SHA-384 or SHA-512, Ed25519 or ML-DSA. ML-DSA needs TLS
+//! 1.3.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use time::OffsetDateTime;
@@ -20,6 +21,9 @@ use crate::base::escape::hex;
 
 /// The sizes of RSA keys that the crypto provider accepts.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
+
+/// The key types ML-DSA-44, ML-DSA-65 and ML-DSA-87 (RFC 9881), which x509-parser does not name.
+const ML_DSA: [&str; 3] = ["2.16.840.1.101.3.4.3.17", "2.16.840.1.101.3.4.3.18", "2.16.840.1.101.3.4.3.19"];
 
 /// Parses one certificate in DER.
 pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Refusal> {
@@ -74,7 +78,7 @@ pub(super) fn check_key(certificate: &X509Certificate<'_>) -> Result<(), Refusal
             Some(Ok(curve)) => format!("a key on the curve {}", name_of(&curve)),
             _ => "a key on an unnamed curve".to_owned(),
         }
-    } else if *kind == OID_SIG_ED25519 {
+    } else if *kind == OID_SIG_ED25519 || ML_DSA.contains(&kind.to_id_string().as_str()) {
         return Ok(());
     } else {
         format!("a key of type {}", name_of(kind))

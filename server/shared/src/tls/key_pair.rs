@@ -66,7 +66,7 @@ fn read(files: &KeyPairFiles, provider: &CryptoProvider) -> Result<CertifiedKey,
     let key = read_key(&files.key).map_err(|cause| format!("{key_file}: {cause}"))?;
     let key = provider.key_provider.load_private_key(key);
     let key = key.map_err(|_| {
-        format!("{key_file}: the key is malformed, or is not RSA with two primes, ECDSA or Ed25519")
+        format!("{key_file}: the key is malformed, or is not RSA with two primes, ECDSA, Ed25519 or ML-DSA")
     })?;
     if key.public_key().as_deref() != Some(leaf.public_key().raw) {
         return Err(format!("{certificate_file} and {key_file}: tls: private key does not match public key"));

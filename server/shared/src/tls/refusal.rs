@@ -19,12 +19,12 @@ pub(super) enum Refusal {
     Issuer { subject: String, defect: Defect },
     #[error(
         "x509: certificate {subject:?} has {key}; supported are RSA of 2048 to 8192 bits, ECDSA on P-256, P-384 or \
-         P-521, and Ed25519"
+         P-521, Ed25519 and ML-DSA"
     )]
     Key { subject: String, key: String },
     #[error(
         "x509: certificate {subject:?} is signed with {algorithm}, which is insecure or not supported; sign it \
-         with SHA-256, SHA-384, SHA-512 or Ed25519"
+         with SHA-256, SHA-384, SHA-512, Ed25519 or ML-DSA"
     )]
     Signature { subject: String, algorithm: String },
     #[error("x509: certificate {subject:?} has the unhandled critical extension {extension}")]

@@ -15,8 +15,9 @@ use crate::setup::settings::{DEFAULT_DATA_DIR, Files, Sources, Unit};
 use crate::setup::trust_log::Log;
 use crate::setup::{certificate, revocation, static_pod};
 
-/// The length at which `print_needed_file` cuts off the certificates of one file.
-pub(crate) const CERTIFICATE_BYTES_MAX: usize = 16384;
+/// The length at which `print_needed_file` cuts off the certificates of one file. One certificate with
+/// ML-DSA has up to 11 KiB.
+pub(crate) const CERTIFICATE_BYTES_MAX: usize = 65536;
 
 /// The state of a machine's files and of its service. It has no `Debug`, because it holds keys.
 #[derive(Clone, Default)]

@@ -83,7 +83,7 @@ print_facts() { # KEY_FILE 'ADDRESS...' FILE...
 # Prints NUMBER if FILE exists, and the certificates in that file. A key in the same file stays on the machine.
 print_needed_file() { # NUMBER FILE
   [ -e "$2" ] || return 0
-  echo "needed_file $1 $(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$2" 2> /dev/null | head -c 16384 | base64 | tr -d '\n')"
+  echo "needed_file $1 $(sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$2" 2> /dev/null | head -c 65536 | base64 | tr -d '\n')"
 }
 
 # Prints the beginning of a revocation list, which has the time of its issue. The whole list can have many megabytes.
