@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 import yaml
 
+from e2e.docs.bucket import Bucket
 from e2e.lab.images import kelson_image
 from e2e.lab.kubeadm import (
     ADMIN_KUBECONFIG,
@@ -14,6 +15,7 @@ from e2e.lab.kubeadm import (
     MANIFESTS,
     copy_authorities,
     init_configuration,
+    start_balancer,
 )
 from e2e.lab.kubeadm_api import Api, ApiError, ApiWriter
 from e2e.lab.kubeadm_node import (
@@ -60,12 +62,13 @@ def wait_for_mirror_pod(api, node):
     eventually(f"a ready mirror pod of the store on {node.name}", is_ready, interval=1, tolerate=ApiError)
 
 
-def init(workstation, node):
-    """Returns a client of the new cluster's API."""
+def init(workstation, node, endpoint=None):
+    """Returns a client of the new cluster's API. `endpoint` is the address of a load balancer, if it has one."""
+    endpoint = endpoint or node.address
     # The preflight checks want cgroup controllers and a registry, and the add-ons want a pod network.
-    write_yaml(node, "/root/kubeadm.yaml", *init_configuration(node, node.address, KELSON_IMAGE, {"compact-near-quota": "true"}), KUBELET_CONFIG)
+    write_yaml(node, "/root/kubeadm.yaml", *init_configuration(node, endpoint, KELSON_IMAGE, {"compact-near-quota": "true"}), KUBELET_CONFIG)
     node.run("kubeadm init --config kubeadm.yaml --skip-phases preflight,addon")
-    api = Api(workstation, node.address, (node.root / ADMIN_KUBECONFIG[1:]).read_text())
+    api = Api(workstation, endpoint, (node.root / ADMIN_KUBECONFIG[1:]).read_text())
     wait_for_mirror_pod(api, node)
     return api
 
@@ -104,7 +107,7 @@ def test_kubeadm_init_join_and_reset(lab):
             assert etcdctl(node, f"get --keys-only /registry/minions/{node.name}").split() == [f"/registry/minions/{node.name}"]
 
         doctor = "(cd prod; . ./cluster.env; kelson doctor)"
-        assert "differ in their quotas" in workstation.run(doctor)
+        assert "differ" not in workstation.run(doctor)
         assert "kelson cluster pull" in workstation.attempt("kelson cluster apply prod --yes")[1]
         manage(workstation, "pull prod", "apply prod")
         assert "differ" not in workstation.run(doctor)
@@ -125,6 +128,62 @@ def test_kubeadm_init_join_and_reset(lab):
         manage(workstation, "apply prod")
         assert not writer.lost()
         print(f"{len(writer.acknowledged)} writes; the longest gap was {writer.longest_gap():.1f} s")
+
+
+@pytest.mark.long
+def test_nodes_that_kubeadm_alone_replaces_keep_their_settings_and_the_archive(lab):
+    """Replaces the nodes one by one, as Cluster API does. No `kelson cluster` command runs until the last one is gone."""
+    require_nodes()
+    require("etcdctl", "haproxy", *COMPONENTS)
+    credentials = "AWS_ACCESS_KEY_ID=kelson AWS_SECRET_ACCESS_KEY=only-the-nodes-know-this"
+    workstation, nodes = lab.create_hosts(6)
+    old, new = nodes[:3], nodes[3:]
+    bucket = Bucket(lab, credentials)
+    for host in (workstation, *nodes):
+        bucket.introduce(host)
+    on_each(nodes, install_node)
+    on_each(nodes, lambda node: link_programs(node, "etcdctl"))
+    load_images(nodes, kelson_image(kelson(), KELSON_IMAGE), *map(component_image, COMPONENTS))
+
+    api = init(workstation, old[0], start_balancer(lab, nodes))
+    for node in old[1:]:
+        join(old[0], node)
+    manage(workstation, f"pull prod {old[0].address}")
+    bucket_ca = lab.share(bucket.certificates / "ca.crt")
+    variables = f"{credentials} AWS_REGION=us-east-1 AWS_ENDPOINT_URL=https://s3.example.com AWS_CA_BUNDLE={bucket_ca}"
+    workstation.run(f"{variables} kelson init prod --archive-url s3://backups/prod")
+    workstation.run("head -c 32 /dev/urandom | base64 | tee " + " ".join(f"prod/{node.name}/data.keys" for node in old))
+    manage(workstation, "apply prod --set ETCD_QUOTA_BACKEND_BYTES=8GiB --set ETCD_ENCRYPTION_KEY_FILE=/etc/kelson/data.keys")
+
+    def in_directory(command):
+        return workstation.run(f"(cd prod; . ./cluster.env; {command})")
+
+    def settings(node):
+        database = json.loads(in_directory(f"kelson status -w json --endpoints https://{node.address}:2379"))["database"]
+        return database["quota_bytes"], database["encryption_key"]
+
+    expected = settings(old[0])
+    assert expected[0] == 8 << 30
+    assert expected[1]
+    with ApiWriter(api) as writer:
+        for leaving, joining in zip(old, new, strict=True):
+            join(leaving, joining)
+            wait_for_mirror_pod(api, joining)
+            assert settings(joining) == expected
+            leaving.run("kubeadm reset phase remove-etcd-member; kubeadm reset phase cleanup-node")
+            leaving.power_off()
+            writer.wait_for_write()
+        assert members(new[0]).keys() == {node.name for node in new}
+        assert not writer.lost()
+
+    # Only a new node can archive this change, and `verify` fails for a gap.
+    etcdctl(new[0], "put /after-the-replacement yes")
+    history = 'kelson archive history "$ARCHIVE" --prefix /after- --identity archive.key'
+    eventually("the last change in the archive", lambda: "/after-the-replacement" in in_directory(history), 120, interval=2)
+    in_directory('kelson archive verify "$ARCHIVE" --identity archive.key')
+
+    manage(workstation, f"pull prod {new[0].address}", "apply prod --set ETCD_QUOTA_BACKEND_BYTES=6GiB")
+    assert [settings(node) for node in new] == [(6 << 30, expected[1])] * 3
 
 
 def upgrade(api, node, image):

@@ -79,6 +79,16 @@ def copy_authorities(source: Host, target: Host) -> None:
             target.write(f"/{file.relative_to(source.root)}", file.read_bytes(), 0o600)
 
 
+def start_balancer(lab: Lab, nodes: list[Host]) -> str:
+    """Starts an HAProxy for the API servers of `nodes` on a host of its own, and returns its address."""
+    balancer = lab.add_host("balancer", BALANCER_ADDRESS)
+    servers = "".join(f"  server {node.name} {node.address}:{API_PORT} check verify none\n" for node in nodes)
+    balancer.write("/etc/haproxy/haproxy.cfg", BALANCER_CONFIG + servers)
+    write_service(balancer, "haproxy", "haproxy -db -f /etc/haproxy/haproxy.cfg")
+    balancer.run("systemctl daemon-reload; systemctl enable --quiet --now haproxy")
+    return balancer.address
+
+
 class ControlPlane:
     """Builds a control plane on etcd, and waits until its mirror pods are ready.
 
@@ -92,7 +102,7 @@ class ControlPlane:
         require("etcd", *(["haproxy"] if size > 1 else []))
         self.lab = lab
         self.workstation, self.nodes = lab.create_hosts(size)
-        self.address = self._start_balancer() if size > 1 else self.nodes[0].address
+        self.address = start_balancer(lab, self.nodes) if size > 1 else self.nodes[0].address
         on_each(self.nodes, install_node)
         self.load(image_of(ETCD_IMAGE, "etcd"), kelson_image(kelson(), KELSON_IMAGE), component_image("kube-apiserver"))
         self._write_certificates(store_flags or {})
@@ -135,14 +145,6 @@ class ControlPlane:
             return all(ready.count(image) == len(self.nodes) for image in (store_image, component_image("kube-apiserver").names[0]))
 
         eventually(f"ready mirror pods of kube-apiserver and {store_image}", is_settled, timeout, interval=1, tolerate=ApiError)
-
-    def _start_balancer(self) -> str:
-        balancer = self.lab.add_host("balancer", BALANCER_ADDRESS)
-        servers = "".join(f"  server {node.name} {node.address}:{API_PORT} check verify none\n" for node in self.nodes)
-        balancer.write("/etc/haproxy/haproxy.cfg", BALANCER_CONFIG + servers)
-        write_service(balancer, "haproxy", "haproxy -db -f /etc/haproxy/haproxy.cfg")
-        balancer.run("systemctl daemon-reload; systemctl enable --quiet --now haproxy")
-        return balancer.address
 
     def _write_certificates(self, store_flags: dict[str, str]) -> None:
         flags = {"initial-cluster": ",".join(f"{node.name}=https://{node.address}:2380" for node in self.nodes), **store_flags}

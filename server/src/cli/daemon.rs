@@ -1,6 +1,7 @@
 //! `kelson` without a subcommand: loads the settings, starts logging and the runtime, and runs a member.
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use kelson_commands::common::command::Command;
 use kelson_commands::common::output::{print, say};
@@ -23,15 +24,16 @@ pub(super) fn run(arguments: &[String], environment: &[(String, String)], progra
         return end(Ending::Version);
     }
     let launch = match Launch::begin(arguments, environment) {
-        Ok(launch) => launch,
+        Ok(launch) => launch.map(Arc::new),
         Err(cause) => return end(Ending::Invalid(format!("{cause:#}"))),
     };
-    let arguments = launch.as_ref().map_or_else(|| arguments.to_vec(), Launch::arguments);
+    let arguments = launch.as_deref().map_or_else(|| arguments.to_vec(), Launch::arguments);
     match Config::load(&arguments, environment, config::default_route_address) {
-        Ok((config, notes)) => {
-            let code = serve(config, &notes, environment, launch.as_ref());
+        Ok((mut config, notes)) => {
+            config.settings_directory = launch.clone().map(|launch| launch as _);
+            let code = serve(config, &notes, environment, launch.as_deref());
             logging::flush();
-            launch.inspect(Launch::restart_if_requested);
+            launch.inspect(|launch| launch.restart_if_requested());
             code
         }
         Err(Ending::Help) => printed(&usage::with_commands(&program.list_of_commands())),

@@ -19,9 +19,12 @@ mod dev_terminal;
 mod discovery;
 mod embedded;
 mod gateway;
+#[cfg(target_os = "linux")]
+mod joining;
 mod keys;
 mod kubeadm;
 mod life;
+mod ml_dsa;
 #[cfg(target_os = "linux")]
 mod names;
 mod open_clients;

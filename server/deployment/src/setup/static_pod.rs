@@ -10,6 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use super::env_file::Variables;
+use super::environment::{CLUSTER_STATE, INITIAL_CLUSTER, NOT_INHERITED};
 use super::settings::{CONFIG_DIRECTORY, CONFIG_FILE, Unit};
 
 /// The variables by which the file names its member. Another pod may use the same certificates.
@@ -35,6 +36,17 @@ pub(crate) fn locates_member(variable: &str) -> bool {
         || (variable.starts_with("ETCD_")
             && variable != "ETCD_ENCRYPTION_KEY_FILE"
             && ENDINGS.iter().any(|ending| variable.ends_with(ending)))
+}
+
+/// Returns those of one node's `variables` that another node takes over.
+pub(crate) fn inherited(variables: &Variables) -> Variables {
+    let mut variables = variables.clone();
+    variables.retain(|name, _| {
+        !locates_member(name)
+            && !NOT_INHERITED.contains(&name.as_str())
+            && ![INITIAL_CLUSTER, CLUSTER_STATE].contains(&name.as_str())
+    });
+    variables
 }
 
 /// Returns those of the file's `variables` that kubeadm owns, and that contradict the `manifest`.

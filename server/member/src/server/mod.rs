@@ -20,6 +20,7 @@ mod discovery;
 pub mod fail_points;
 mod gather;
 mod host;
+mod inheritance;
 mod listeners;
 mod lone_start;
 mod plaintext_backups;
@@ -361,6 +362,7 @@ impl Server {
             tracer: None,
         };
         server.spawn_until_drained(monitor);
+        server.spawn_until_drained(inheritance::respond(config, server.node.clone(), transport));
         let context = Arc::new(context);
         let clients = Clients {
             metrics_site: bound.metrics_site,

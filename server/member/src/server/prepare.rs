@@ -1,7 +1,8 @@
 //! [`Preparation`]: the startup loop. It gathers the facts about the data directory and the peers, calls
 //! [`decide`], and carries out the outcome, until the member can start its node or must exit.
 //!
-//! All rules are in [`super::decision`], which has an example; this file has only the I/O. To *claim* the
+//! The rules are in [`super::decision`], which has an example, and those for the settings of a joining member
+//! in [`inheritance`]. This file has only the I/O. To *claim* the
 //! data directory means to create it if necessary, and to lock it against other processes.
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use tracing::{info, warn};
 
 use super::decision::{Data, Disk, Evidence, Facts, Mark, Outcome, Peers, decide, raises_revision};
 use super::gather::peers::{PeerProbe, request_timeout};
+use super::inheritance::{self, Verdict};
 use super::{ServerError, gather, plan};
 use crate::frontend::http::Endpoints;
 
@@ -111,9 +113,10 @@ impl<'p> Preparation<'p> {
         }
     }
 
-    /// Runs the loop. A member that was removed fails with [`Fault::Removed`]. It may be cancelled if the
-    /// process then exits.
-    pub(super) async fn run(mut self) -> Result<Prepared, ServerError> {
+    /// Runs the loop. Returns `None` if the process must start again, because it has copied its peers'
+    /// settings. A member that was removed fails with [`Fault::Removed`]. It may be cancelled if the process
+    /// then exits.
+    pub(super) async fn run(mut self) -> Result<Option<Prepared>, ServerError> {
         loop {
             let facts = self.gather()?;
             let outcome = decide(&facts);
@@ -124,13 +127,37 @@ impl<'p> Preparation<'p> {
                 && !matches!(outcome, Outcome::Exit(_))
             {
                 self.claim()?;
-            } else if let Some((identity, founders)) = self.act(outcome, &facts.disk).await? {
+                continue;
+            }
+            match self.check_inheritance(&outcome).await {
+                Verdict::Join => {}
+                Verdict::Restart => return Ok(None),
+                Verdict::Wait(reason, text) => {
+                    // This wait has no end, so it must not use up the time limit for finding the peers.
+                    self.first_asked = None;
+                    self.wait(reason, text, &facts.disk).await;
+                    continue;
+                }
+            }
+            if let Some((identity, founders)) = self.act(outcome, &facts.disk).await? {
                 self.offers.shutdown().await;
                 self.endpoints.set_wait(|| Wait::named(Reason::Starting));
                 let data_dir = self.data_dir.expect("a member starts on a claimed directory");
-                return Ok(Prepared { data_dir, identity, founders });
+                return Ok(Some(Prepared { data_dir, identity, founders }));
             }
         }
+    }
+
+    /// Compares this member's settings with those of the voters, if `outcome` is to join them.
+    async fn check_inheritance(&self, outcome: &Outcome) -> Verdict {
+        let (Outcome::Join(Identity { cluster_id, .. })
+        | Outcome::Replace { old: Identity { cluster_id, .. }, .. }
+        | Outcome::Add { cluster_id, .. }) = outcome
+        else {
+            return Verdict::Join;
+        };
+        let (probe, _) = self.peers.as_ref().expect("the peers were asked");
+        inheritance::check(self.config, self.transport, *cluster_id, probe.urls().collect()).await
     }
 
     /// Claims the data directory, unless that is done already.
@@ -410,6 +437,7 @@ impl<'p> Preparation<'p> {
         if (self.logged.as_ref()).is_none_or(|(last, at)| *last != text || at.elapsed() >= REPEAT_LOG_AFTER) {
             match reason {
                 Reason::LostData => warn!(reason = text, "refusing to bootstrap an empty cluster"),
+                Reason::NoKey | Reason::NoSettings => warn!(reason = text, "waiting to join the cluster"),
                 _ => info!(reason = text, "waiting to join the cluster"),
             }
             self.logged = Some((text, Instant::now()));

@@ -132,7 +132,8 @@ impl Bound {
     }
 }
 
-/// Decides how the member starts, and starts its node. Returns `None` if a signal came first. A member that
+/// Decides how the member starts, and starts its node. Returns `None` if a signal came first, or if the
+/// process must start again with the settings of its peers. A member that
 /// was removed fails with [`Fault::Removed`]. `found` is what the previous node of this process has found out
 /// about the directory. `withheld` is recorded there.
 pub(super) async fn start_node(
@@ -146,13 +147,15 @@ pub(super) async fn start_node(
     let preparing = async {
         // A key that cannot be read ends the start before anything changes.
         let encoding = load_encoding(config).await.map_err(ServerError::Start)?;
-        let prepared = Preparation::new(config, &**transport, endpoints, found).run().await?;
+        let Some(prepared) = Preparation::new(config, &**transport, endpoints, found).run().await? else {
+            return Ok(None);
+        };
         // The data that was set aside may have had other keys.
         check_keys(config, &encoding).await.map_err(ServerError::Start)?;
         plaintext_backups::note_destinations(config, withheld).await;
-        Ok::<_, ServerError>((encoding, prepared))
+        Ok::<_, ServerError>(Some((encoding, prepared)))
     };
-    let Some((encoding, prepared)) = unless_stopped(host, preparing).await.transpose()? else {
+    let Some((encoding, prepared)) = unless_stopped(host, preparing).await.transpose()?.flatten() else {
         return Ok(None);
     };
     let Prepared { data_dir, identity, founders } = prepared;

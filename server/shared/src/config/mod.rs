@@ -16,6 +16,7 @@ pub mod feature_gates;
 pub mod flags;
 pub mod http;
 pub mod ids;
+pub mod inheritance;
 pub mod inline_comments;
 pub mod limits;
 mod log;
@@ -33,6 +34,7 @@ mod validate;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_raft::config::{LeaderPriority, RecoveryRevision};
@@ -143,6 +145,8 @@ pub struct Config {
     /// Whether the member belongs to an embedded cluster, such as that of `kelson dev`, which deletes its
     /// data. No flag sets it.
     pub is_throwaway: bool,
+    /// The settings directory of a member in kubeadm's static pod. No flag sets it.
+    pub settings_directory: Option<Arc<dyn inheritance::SettingsDirectory>>,
     /// The command line without the program's name and without credentials.
     pub arguments: Vec<String>,
 }

@@ -145,6 +145,7 @@ pub(super) fn config(
         root_password_file: path(values, "auth-root-password-file"),
         shadow_dir: path(values, "shadow-dir"),
         is_throwaway: false,
+        settings_directory: None,
         arguments: Vec::new(),
         discovery: None,
         self_add: None,

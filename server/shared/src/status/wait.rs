@@ -48,6 +48,9 @@ reasons! {
         "Start the other members. If half or more have lost their data, start a survivor with --force-new-cluster.",
     NothingToForce "nothing_to_force" "it has no data to force a cluster from" "Remove --force-new-cluster.",
     Joining "joining" "the cluster has not accepted it yet" "Wait; its log shows why.",
+    NoKey "no_key" "it has no encryption key, and the voters that it would join encrypt their data"
+        "Restart it with --encryption-key-file. If plaintext is intended, put the word `plaintext` into that file.",
+    NoSettings "no_settings" "it cannot copy the settings directory of its peers" "Correct the cause in its log.",
     Removed "removed" "it was removed, and adds itself again once a quorum runs and --self-add-rejoin-delay is over"
         "Wait, or stop it if it is to stay out.",
     OldCopy "old_copy" "its data directory looks restored from a copy"

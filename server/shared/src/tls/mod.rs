@@ -9,7 +9,7 @@
 //! `revocation.rs`. `san.rs` matches a certificate to a host name or to the remote address, and `name.rs`
 //! decodes its subject. `expiry.rs` reports when the member's own certificates and CAs expire, and `flaws.rs`
 //! whether a restart would work with them. `clients.rs` remembers the certificates of clients, and
-//! `wording.rs` explains a refusal.
+//! `wording.rs` explains a refusal. `inquiry.rs` carries the requests of a member that is about to join.
 
 mod bundle;
 pub mod certificate;
@@ -17,6 +17,7 @@ pub mod clients;
 mod constraints;
 pub mod expiry;
 mod flaws;
+pub mod inquiry;
 mod issuer;
 mod key_pair;
 mod name;

@@ -17,6 +17,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::server::TlsStream;
 
 use super::expiry::{InUse, Validity};
+use super::inquiry::Inquiries;
 use super::key_pair::ReloadedPair;
 use super::recheck::{PeerTrust, Presented};
 use super::reload::Reloaded;
@@ -48,6 +49,7 @@ pub struct PeerTransport {
     reuse_port: bool,
     /// The local address of outgoing TCP connections; `None`: the kernel chooses.
     source: Option<IpAddr>,
+    inquiries: Inquiries,
 }
 
 /// How this member answers under TLS.
@@ -117,12 +119,18 @@ impl PeerTransport {
             secure,
             reuse_port: false,
             source: None,
+            inquiries: Inquiries::default(),
         })
     }
 
     /// Sets `SO_REUSEPORT` on listeners if `reuse_port` is true, and dials from `source` if there is one.
     pub(crate) fn with_socket_options(self, reuse_port: bool, source: Option<IpAddr>) -> Self {
         Self { reuse_port, source, ..self }
+    }
+
+    /// Returns where the inquiries of joining members arrive.
+    pub fn inquiries(&self) -> &Inquiries {
+        &self.inquiries
     }
 
     /// Returns the certificates that the next handshake would use.
@@ -235,13 +243,16 @@ impl Transport for PeerTransport {
         Box::pin(async move {
             let socket = PeerListener::bind(address, self.reuse_port).await?;
             Ok(match site {
-                None => Box::new(ClearListener(socket)) as Box<dyn Listener>,
+                None => {
+                    Box::new(ClearListener { socket, inquiries: self.inquiries.clone() }) as Box<dyn Listener>
+                }
                 Some(site) => Box::new(SecureListener {
                     socket,
                     site,
                     trust: self.trust.clone(),
                     handshakes: JoinSet::new(),
                     on_revoked: None,
+                    inquiries: self.inquiries.clone(),
                 }),
             })
         })
@@ -249,14 +260,17 @@ impl Transport for PeerTransport {
 }
 
 /// Accepts connections without TLS.
-struct ClearListener(PeerListener);
+struct ClearListener {
+    socket: PeerListener,
+    inquiries: Inquiries,
+}
 
 impl Listener for ClearListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Halves, Option<IpAddr>)>> {
         Box::pin(async move {
-            let connection = self.0.accept().await;
+            let connection = self.socket.accept().await;
             let (reader, writer) = halves(connection.stream);
-            Ok((connection.slot.attach(reader, writer), connection.remote))
+            Ok((self.inquiries.intercept(connection.slot.attach(reader, writer), None), connection.remote))
         })
     }
 }
@@ -269,6 +283,7 @@ struct SecureListener {
     /// Each holds a slot of the peer pool, which bounds their number.
     handshakes: JoinSet<Option<Secured>>,
     on_revoked: Option<RevokedHandler>,
+    inquiries: Inquiries,
 }
 
 /// An accepted connection whose TLS handshake has completed.
@@ -294,10 +309,13 @@ impl Listener for SecureListener {
                     biased;
                     Some(shaken) = self.handshakes.join_next() => {
                         if let Ok(Some(Secured { stream, remote, slot })) = shaken {
-                            let peer = Presented::new(stream.get_ref().1.peer_certificates(), None);
+                            // The listener asks for a certificate only if it has a CA to verify it.
+                            let chain = stream.get_ref().1.peer_certificates();
+                            let certificate = chain.and_then(<[_]>::first).cloned();
+                            let peer = Presented::new(chain, None);
                             let (reader, writer) = tokio::io::split(stream);
                             let reader = self.trust.guard(Box::new(reader), peer);
-                            return Ok((slot.attach(reader, writer), remote));
+                            return Ok((self.inquiries.intercept(slot.attach(reader, writer), certificate), remote));
                         }
                     }
                     connection = self.socket.accept() => {

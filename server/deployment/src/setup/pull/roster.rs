@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::{Installation, Source, newest};
-use crate::setup::environment::listed_peers;
+use crate::setup::environment::{INITIAL_CLUSTER, listed_peers};
+use crate::setup::settings::{self, STATIC_POD};
 use crate::setup::trust_log::Change;
 
 /// The first peer URL of each member, by its name.
@@ -32,7 +33,8 @@ pub(super) fn of(
     let is_current = listing.is_some_and(|listing| listing.is_current);
     let mut roster = Roster::new();
     // Each source overrules those before it.
-    for (name, peer_url) in usual_list(machines) {
+    let listers = machines.iter().filter(|machine| !is_current || !has_only_kubeadms_list(machine));
+    for (name, peer_url) in usual_list(listers) {
         // Nothing updates the lists of a cluster that is managed by hand, so they can name former members.
         if !is_current || members_before_pull.contains_key(name) {
             enter(&mut roster, name, peer_url);
@@ -63,6 +65,12 @@ pub(super) fn of(
     roster
 }
 
+/// Whether the machine's list is that of its manifest, which names the members at the time when it joined.
+fn has_only_kubeadms_list(machine: &Installation) -> bool {
+    machine.source.settings.contains_key(STATIC_POD)
+        && !settings::variables_in(&machine.source.files).contains_key(INITIAL_CLUSTER)
+}
+
 /// Enters the members of `listing`.
 fn enter_listed(roster: &mut Roster, listing: Option<&Listing>, machines: &[Installation]) {
     for (name, listed_url) in listing.iter().flat_map(|listing| &listing.members) {
@@ -85,7 +93,7 @@ fn enter(roster: &mut Roster, name: &str, peer_url: &str) {
 
 /// Returns the `ETCD_INITIAL_CLUSTER` that most machines have. Those with data count first, because the
 /// machine of a removed member keeps an old list.
-fn usual_list(machines: &[Installation]) -> BTreeMap<&str, &str> {
+fn usual_list<'a>(machines: impl Iterator<Item = &'a Installation>) -> BTreeMap<&'a str, &'a str> {
     let mut votes = BTreeMap::<_, (usize, usize)>::new();
     for machine in machines {
         let mut list = BTreeMap::new();

@@ -102,6 +102,15 @@ impl Installation {
         self.file(CLUSTER_ID_FILE).or(random_token.map(str::as_bytes))
     }
 
+    /// Whether this is a node that kubeadm has joined to the cluster whose member has the `log`. Such a node
+    /// has no id, but it has copied its peers' log, whose lines are unique.
+    pub(crate) fn descends_from(&self, log: &Log) -> bool {
+        let settings_changes = log.only(|change| matches!(change, Change::Set { .. }));
+        self.source.settings.contains_key(settings::STATIC_POD)
+            && self.file(CLUSTER_ID_FILE).is_none()
+            && settings_changes.without(&self.source.log) != settings_changes
+    }
+
     /// Returns the contents of the file at `path` below `/etc/kelson`.
     pub(crate) fn file(&self, path: &str) -> Option<&[u8]> {
         self.source.files.get(path).map(Vec::as_slice)

@@ -325,3 +325,65 @@ fn credentials_that_a_machine_has_lost_come_from_the_others() {
     old.pull(&[1, 2, 3].map(|number| current.machine(number)));
     assert_eq!(old.read("m2/google.json"), b"valid");
 }
+
+/// Returns the node `cpN`, whose manifest was written when `cp3`, `cp4` and `cp5` were the members.
+fn node(number: usize, settings: &str, log: &str) -> Installation {
+    let flags = format!(
+        "--name=cp{number} --data-dir=/var/lib/etcd --initial-advertise-peer-urls=http://10.0.0.{number}:2380 \
+         --initial-cluster=cp3=http://10.0.0.3:2380,cp4=http://10.0.0.4:2380,cp5=http://10.0.0.5:2380"
+    );
+    let manifest = Unit::of_static_pod(flags.split(' ').map(str::to_owned).collect(), BTreeMap::new());
+    let settings = format!("ETCD_NAME=cp{number}\nETCD_DATA_DIR=/var/lib/etcd\n{settings}\n");
+    let files = [("kelson.env".to_owned(), settings.into()), (trust_log::FILE.to_owned(), log.into())];
+    Installation::new(format!("10.0.0.{number}"), Some("c".to_owned()), files.into(), &manifest)
+}
+
+/// Pulls from a control plane whose members are `nodes`.
+fn pull_nodes(copy: &Copy, nodes: &[Installation]) {
+    let members = nodes.iter().map(|node| (node.name().to_owned(), node.peer_url())).collect();
+    let listing = Listing { members, is_current: true, ..Listing::default() };
+    copy.change(|directory| drop(plan(directory, nodes, Some(&listing), &Login::default()).unwrap()));
+}
+
+#[test]
+fn a_node_that_kubeadm_has_removed_does_not_stay_for_the_manifests_that_list_it() {
+    let copy = Copy::empty();
+    pull_nodes(&copy, &[node(3, "", "")]);
+    pull_nodes(&copy, &[node(4, "", ""), node(5, "", "")]);
+    assert_eq!(copy.open().members().unwrap(), ["cp4", "cp5"]);
+}
+
+#[test]
+fn the_settings_that_a_node_has_copied_are_completed() {
+    // cp4 has joined without TLS. cp5 has a copy too, or a file that lists a node which kubeadm has removed.
+    for list in ["", "ETCD_INITIAL_CLUSTER=cp1=http://10.0.0.1:2380"] {
+        let copy = Copy::empty();
+        let machines = [
+            node(4, "ETCD_MAX_WALS=7", ""),
+            node(5, &format!("ETCD_MAX_WALS=8\nAWS_REGION=north\n{list}"), ""),
+        ];
+        pull_nodes(&copy, &machines);
+        assert_eq!(copy.setting("cp4", "ETCD_MAX_WALS").unwrap(), "7");
+        for member in ["cp4", "cp5"] {
+            let variables = settings::variables_in(&settings::read_files(&copy.open(), member).unwrap());
+            assert_eq!(variables["AWS_REGION"], "north");
+            assert_eq!(
+                variables["ETCD_INITIAL_CLUSTER"],
+                "cp4=http://10.0.0.4:2380,cp5=http://10.0.0.5:2380"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_node_without_the_id_is_recognized_by_the_log_that_it_has_copied() {
+    let line = "set ETCD_MAX_WALS #01020304\n";
+    let log = trust_log::Log::parse(line.as_bytes());
+    assert!(node(4, "", &format!("{line}set AWS_REGION #05060708\n")).descends_from(&log));
+    for other in ["", "set ETCD_MAX_WALS #05060708\n"] {
+        assert!(!node(4, "", other).descends_from(&log));
+    }
+    let mut marked = node(4, "", line);
+    marked.set_id(b"another");
+    assert!(!marked.descends_from(&log));
+}

@@ -108,6 +108,11 @@ impl PeerProbe {
         self.peer_urls.clone()
     }
 
+    /// Returns all URLs to ask.
+    pub(in crate::server) fn urls(&self) -> impl Iterator<Item = String> {
+        self.urls.iter().chain(&self.seeds).cloned()
+    }
+
     /// Asks all URLs concurrently.
     pub(in crate::server) async fn ask(&self, transport: &dyn Transport) -> Peers {
         let request = async |url: String| {
@@ -116,8 +121,7 @@ impl PeerProbe {
             let state = state.unwrap_or_else(|error| PeerState::Silent(error.to_string()));
             Peer { url, state }
         };
-        let mut requests: FuturesUnordered<_> =
-            self.urls.iter().chain(&self.seeds).cloned().map(request).collect();
+        let mut requests: FuturesUnordered<_> = self.urls().map(request).collect();
         let mut all = Vec::new();
         while let Some(peer) = requests.next().await {
             let has_quorum = matches!(&peer.state, PeerState::Member(view) if view.has_quorum);

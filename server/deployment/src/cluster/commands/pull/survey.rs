@@ -83,8 +83,14 @@ impl Survey {
         }
         survey.follow(&Listing::default());
         let machines = || survey.own.iter().map(|found| &found.installation);
+        // If kubeadm has replaced every node, only the directory still has the id.
+        let kept_id = match directory.members()?.first() {
+            Some(member) => directory.read_if_present(&format!("{member}/{CLUSTER_ID_FILE}"))?,
+            None => None,
+        };
         survey.id = match machines().find_map(|machine| machine.file(CLUSTER_ID_FILE)) {
             Some(id) => Some(id.to_vec()),
+            None if kept_id.is_some() => kept_id,
             None if machines().all(|machine| machine.mark().is_some()) => None,
             None => Some(format!("{}\n", new_token()?).into()),
         };
@@ -215,12 +221,13 @@ fn position_of_own(found: &[Found], directory: &Directory) -> anyhow::Result<Opt
     };
     let files = settings::read_files(directory, &member)?;
     let token = settings::of_member(directory, &member)?.remove(CLUSTER_TOKEN);
+    let log = trust_log::Log::read(directory, &member)?;
     let has_same = |machine: &Installation, file: &str| {
         files.get(file).is_some_and(|own| machine.file(file) == Some(own))
     };
     Ok(found.iter().map(|found| &found.installation).position(|machine| {
         match files.contains_key(CLUSTER_ID_FILE) {
-            true => has_same(machine, CLUSTER_ID_FILE),
+            true => has_same(machine, CLUSTER_ID_FILE) || machine.descends_from(&log),
             false => {
                 has_same(machine, "peer-ca.crt") || (token.is_some() && machine.token() == token.as_deref())
             }

@@ -4,14 +4,19 @@
 //! The program executes itself again with those variables, so that the libraries which read the environment
 //! see them too. `kelson cluster` has a member restart in the same way, within its container. A restart by
 //! the kubelet would count as a crash, and each further one would be delayed by 10 s to 5 minutes.
+//! A member that joins restarts like that too, once it has copied its peers' settings (`copy.rs`).
+
+mod copy;
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs, io};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{env, fmt, fs, io};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
+use kelson_shared::config::inheritance::{Offer, SettingsDirectory};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
@@ -61,6 +66,8 @@ pub struct Launch {
     manifest: Unit,
     directory: PathBuf,
     start: Start,
+    /// Whether the member has stopped because the directory has got other settings.
+    has_new_settings: AtomicBool,
 }
 
 impl Launch {
@@ -76,24 +83,13 @@ impl Launch {
         let Some(directory) = static_pod::directory(&manifest) else {
             return Ok(None);
         };
-        let launch = Self { manifest, directory, start };
-        let path = launch.file();
-        let context = || format!("cannot use {}", path.display());
-        match fs::read_to_string(&path) {
-            _ if launch.start.id != 0 => Ok(Some(launch)),
-            // Outside of a pod, `kelson` beside the certificate may be this program.
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                Ok(Some(launch))
-            }
-            // Only root can read the directory, and a pod's member is the first process of its container.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && std::process::id() != 1 => {
-                Ok(Some(launch))
-            }
-            text => {
-                let variables = env_file::parse(&text.with_context(context)?).with_context(context)?;
-                Err(launch.execute_with(variables)).with_context(context)
-            }
+        let launch = Self { manifest, directory, start, has_new_settings: AtomicBool::new(false) };
+        if launch.start.id == 0
+            && let Some(variables) = read_variables(&launch.directory)?
+        {
+            return Err(launch.execute_with(variables)).with_context(|| cannot_use(&launch.file()));
         }
+        Ok(Some(launch))
     }
 
     fn file(&self) -> PathBuf {
@@ -143,10 +139,13 @@ impl Launch {
     }
 
     /// Starts the stopped member again with the file's present contents, if `kelson cluster` has asked for
-    /// that. If it cannot, the process exits, and the kubelet starts the member.
+    /// that, or if the member has copied them from a peer. If it cannot, the process exits, and the kubelet
+    /// starts the member.
     pub fn restart_if_requested(&self) {
         let request = fs::read_to_string(self.directory.join(RESTART_REQUEST));
-        if request.is_ok_and(|id| id == self.start.id.to_string()) {
+        if self.has_new_settings.load(Ordering::Relaxed)
+            || request.is_ok_and(|id| id == self.start.id.to_string())
+        {
             let mut command = own_command();
             command.env_remove(START_VARIABLE);
             for (name, original) in &self.start.replaced {
@@ -158,6 +157,77 @@ impl Launch {
             let _ = command.exec();
         }
     }
+
+    /// Whether the member runs with variables of its file.
+    fn uses_file(&self) -> bool {
+        !self.start.variables.is_empty() && !static_pod::is_anothers(&self.start.variables, &self.manifest)
+    }
+
+    fn offer_settings(&self, with_secrets: bool) -> anyhow::Result<Option<Offer>> {
+        let variables = copy::own_variables(&self.directory, &self.manifest)?;
+        if !variables.is_empty() {
+            let is_running = variables == self.start.variables;
+            return copy::offer(&self.directory, &variables, is_running, with_secrets).map(Some);
+        }
+        if self.uses_file() {
+            bail!("it runs with a {} that has been deleted since. Put that back", self.file().display());
+        }
+        Ok(None)
+    }
+
+    fn accept_settings(&self, offer: &Offer) -> anyhow::Result<bool> {
+        // The operator may have written the file since the start.
+        let variables = copy::own_variables(&self.directory, &self.manifest)?;
+        if variables.is_empty() || copy::is_outdated(&self.directory, &variables, offer) {
+            copy::install(&self.directory, &self.manifest, offer)?;
+        } else if variables == self.start.variables {
+            return Ok(false);
+        }
+        self.has_new_settings.store(true, Ordering::Relaxed);
+        Ok(true)
+    }
+}
+
+impl SettingsDirectory for Launch {
+    fn is_empty(&self) -> bool {
+        !self.uses_file()
+    }
+
+    fn offer(&self, with_secrets: bool) -> Result<Option<Offer>, String> {
+        self.offer_settings(with_secrets).map_err(|cause| format!("{cause:#}"))
+    }
+
+    fn accept(&self, offer: &Offer) -> Result<bool, String> {
+        self.accept_settings(offer).map_err(|cause| format!("{cause:#}"))
+    }
+}
+
+/// Leaves out the variables, which hold secrets.
+impl fmt::Debug for Launch {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Launch").field("directory", &self.directory).finish_non_exhaustive()
+    }
+}
+
+/// Returns the variables of the `kelson.env` in `directory`, or `None` if there is no such file.
+fn read_variables(directory: &Path) -> anyhow::Result<Option<Variables>> {
+    let path = directory.join(MEMBER_SETTINGS);
+    match fs::read_to_string(&path) {
+        // Outside of a pod, `kelson` beside the certificate may be this program.
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
+        // Only root can read the directory, and a pod's member is the first process of its container.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && std::process::id() != 1 => Ok(None),
+        text => {
+            let text = text.with_context(|| cannot_use(&path))?;
+            env_file::parse(&text).map(Some).with_context(|| cannot_use(&path))
+        }
+    }
+}
+
+fn cannot_use(path: &Path) -> String {
+    format!("cannot use {}", path.display())
 }
 
 /// Returns this process's own command line. The process keeps its name, which is `etcd` in the pod, and for
