@@ -251,19 +251,26 @@ fn key_flag(member: &Member, text: &str) -> String {
 
 #[tokio::test]
 async fn no_member_without_a_key_joins_voters_that_encrypt() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut first = Member::new(scratch.path(), "m1", &["--self-heal", "--self-add", "--max-learners=3"]);
+    let plane = ControlPlane::new(true);
+    let member = |number: u8, flags: &[&str]| {
+        let mut member = plane.node(number);
+        // Without kubeadm's server certificate, it is not a static pod.
+        member.flags.retain(|flag| flag.starts_with("--peer-"));
+        member.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
+        member
+    };
+    let mut first = member(1, &["--self-heal", "--self-add", "--max-learners=3"]);
     first.flags.push(key_flag(&first, KEY));
     start(&mut first).await;
     let advice = "encrypts its data, and this member has no key";
 
-    let mut adding_itself = Member::new(scratch.path(), "m2", &["--self-heal", "--self-add"]);
-    adding_itself.initial_cluster = format!("m1={},m2={}", first.peer_url, adding_itself.peer_url);
+    let mut adding_itself = member(2, &["--self-heal", "--self-add"]);
+    adding_itself.initial_cluster = format!("cp1={},cp2={}", first.peer_url, adding_itself.peer_url);
     waits_for(&mut adding_itself, "no_key", advice).await;
     assert_eq!(first.client().member_list().await.members.len(), 1);
     adding_itself.kill();
 
-    let mut replica = Member::new(scratch.path(), "m3", &["--replica"]);
+    let mut replica = member(3, &["--replica"]);
     add(&first, &mut replica).await;
     waits_for(&mut replica, "no_key", advice).await;
     assert!(replica.stop().await.success());

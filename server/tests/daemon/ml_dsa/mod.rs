@@ -1,4 +1,5 @@
-//! Certificates with all three sizes of ML-DSA keys, which `issue.go` has issued with Go's `crypto/x509`.
+//! Certificates with all three sizes of ML-DSA keys, which `e2e/kubernetes/ml_dsa/main.go` has issued
+//! with Go's `crypto/x509`.
 
 use std::path::Path;
 

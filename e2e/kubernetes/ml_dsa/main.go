@@ -1,6 +1,4 @@
-//go:build ignore
-
-// Writes the certificates of this directory with the library that kubeadm uses: go run issue.go
+// Writes the certificates of server/tests/daemon/ml_dsa into the working directory, with the library that kubeadm uses.
 package main
 
 import (
