@@ -72,11 +72,11 @@ impl Metrics {
     fn render(&self) -> Bytes {
         let values = self.lock();
         let mut text = Text::default();
-        text.family("kelson_shadow_state", "gauge", "Whether the shadow is in this state.");
+        let mut family = text.gauges("kelson_shadow_state", "Whether the shadow is in this state.");
         for (phase, name) in
             [(Phase::Waiting, "waiting"), (Phase::Copying, "copying"), (Phase::Following, "following")]
         {
-            text.sample("kelson_shadow_state", &[("state", name)], u8::from(values.phase == phase));
+            family.sample(&[("state", name)], u8::from(values.phase == phase));
         }
         text.gauge("kelson_shadow_revision", "Revision of the copy.", values.revision);
         text.gauge(

@@ -56,20 +56,18 @@ impl Counters {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         text.counter("etcd_server_health_success", "Healthy answers of /health.", read(&self.healthy));
         text.counter("etcd_server_health_failures", "Unhealthy answers of /health.", read(&self.unhealthy));
-        text.family("etcd_server_healthcheck", "gauge", "Latest outcome of a check of /livez or /readyz.");
+        let mut family =
+            text.gauges("etcd_server_healthcheck", "Latest outcome of a check of /livez or /readyz.");
         for (probe, check, outcomes) in &self.checks {
             let labels = [("type", *probe), ("name", check.name())];
-            text.sample("etcd_server_healthcheck", &labels, read(&outcomes.latest));
+            family.sample(&labels, read(&outcomes.latest));
         }
-        text.family(
-            "etcd_server_healthchecks_total",
-            "counter",
-            "Outcomes of the checks of /livez and /readyz.",
-        );
+        let mut family =
+            text.counters("etcd_server_healthchecks_total", "Outcomes of the checks of /livez and /readyz.");
         for (probe, check, outcomes) in &self.checks {
             for (status, counter) in [("success", &outcomes.ok), ("error", &outcomes.failed)] {
                 let labels = [("type", *probe), ("name", check.name()), ("status", status)];
-                text.sample("etcd_server_healthchecks_total", &labels, read(counter));
+                family.sample(&labels, read(counter));
             }
         }
     }

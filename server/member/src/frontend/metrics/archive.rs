@@ -28,13 +28,12 @@ pub(super) fn write(text: &mut Text, metrics: &ArchiveMetrics) {
         "Uploads, listings and deletions in the archive that failed.",
         metrics.failures.load(Ordering::Relaxed),
     );
-    let (name, help) = (
+    let mut failing = text.gauges(
         "kelson_archive_upkeep_failing",
         "Whether this member's listings, bases or deletions in the archive keep failing.",
     );
-    text.family(name, "gauge", help);
     for (task, label) in Task::UPKEEP {
-        text.sample(name, &[("task", label)], u8::from(metrics.lasting_error(task).is_some()));
+        failing.sample(&[("task", label)], u8::from(metrics.lasting_error(task).is_some()));
     }
     text.counter(
         "kelson_archive_gaps_total",

@@ -1,6 +1,6 @@
 //! Metrics of overload: the totals, and those of the heaviest clients.
 
-use kelson_shared::base::metrics_text::Text;
+use kelson_shared::base::metrics_text::{Family, Text};
 
 use crate::rpc::fairness::{ClientLoad, Usage};
 
@@ -35,36 +35,39 @@ pub(super) fn write(text: &mut Text, usage: &Usage) {
         "Connections closed because they read no responses while others waited for memory.",
         total.evictions,
     );
-    let mut family = |name, kind, help, value: fn(&ClientLoad) -> f64| {
-        text.family(name, kind, help);
+    let per_client = |mut family: Family<'_>, value: fn(&ClientLoad) -> f64| {
         for client in &usage.heaviest {
             let address = client.address.map(|address| address.to_string()).unwrap_or_default();
             let labels = [("client", &*client.number.to_string()), ("address", &*address)];
-            text.sample(name, &labels, value(client));
+            family.sample(&labels, value(client));
         }
     };
-    family(
-        "kelson_client_load_bytes_per_second",
-        "gauge",
-        "Load of one of the heaviest clients over the last 30 to 60 seconds.",
+    per_client(
+        text.gauges(
+            "kelson_client_load_bytes_per_second",
+            "Load of one of the heaviest clients over the last 30 to 60 seconds.",
+        ),
         |client| client.load_bytes_per_second as f64,
     );
-    family(
-        "kelson_client_waits_total",
-        "counter",
-        "Times that a request of one of the heaviest clients has waited.",
+    per_client(
+        text.counters(
+            "kelson_client_waits_total",
+            "Times that a request of one of the heaviest clients has waited.",
+        ),
         |client| client.counts.waits as f64,
     );
-    family(
-        "kelson_client_wait_seconds_total",
-        "counter",
-        "Time that the requests of one of the heaviest clients have waited.",
+    per_client(
+        text.counters(
+            "kelson_client_wait_seconds_total",
+            "Time that the requests of one of the heaviest clients have waited.",
+        ),
         |client| client.counts.waited.as_secs_f64(),
     );
-    family(
-        "kelson_client_refusals_total",
-        "counter",
-        "Requests of one of the heaviest clients that were refused because of overload.",
+    per_client(
+        text.counters(
+            "kelson_client_refusals_total",
+            "Requests of one of the heaviest clients that were refused because of overload.",
+        ),
         |client| client.counts.refusals as f64,
     );
 }

@@ -18,10 +18,11 @@ pub(super) fn write(text: &mut Text, meters: &GrpcMeters, extensive: bool) {
         "Bytes of gRPC messages to clients.",
         meters.sent_bytes.get(),
     );
-    text.family("etcd_server_client_requests_total", "counter", "Calls by API version of the client.");
+    let mut family =
+        text.counters("etcd_server_client_requests_total", "Calls by API version of the client.");
     for (kind, version, count) in meters.clients() {
         let labels = [("type", kind), ("client_api_version", version.as_str())];
-        text.sample("etcd_server_client_requests_total", &labels, count);
+        family.sample(&labels, count);
     }
     for (name, help, count) in [
         (
@@ -32,28 +33,26 @@ pub(super) fn write(text: &mut Text, meters: &GrpcMeters, extensive: bool) {
         ("grpc_server_msg_received_total", "Messages from clients.", |method| method.received.get()),
         ("grpc_server_msg_sent_total", "Messages to clients.", |method| method.sent.get()),
     ] {
-        text.family(name, "counter", help);
+        let mut family = text.counters(name, help);
         for (labels, method) in labelled(meters) {
-            text.sample(name, &labels, count(method));
+            family.sample(&labels, count(method));
         }
     }
     handled(text, meters);
     if extensive {
-        let name = "grpc_server_handling_seconds";
-        text.family(name, "histogram", "How long calls took.");
+        let mut family = text.histograms("grpc_server_handling_seconds", "How long calls took.");
         for (labels, method) in labelled(meters) {
-            text.histogram_samples(name, &labels, &method.handling);
+            family.histogram(&labels, &method.handling);
         }
     }
 }
 
 fn handled(text: &mut Text, meters: &GrpcMeters) {
-    let name = "grpc_server_handled_total";
-    text.family(name, "counter", "Calls that ended, by status.");
+    let mut family = text.counters("grpc_server_handled_total", "Calls that ended, by status.");
     for ([kind, service, method], counts) in labelled(meters) {
         for (code, count) in CODES.iter().zip(&counts.handled) {
             let labels = [kind, service, method, ("grpc_code", *code)];
-            text.sample(name, &labels, count.load(Ordering::Relaxed));
+            family.sample(&labels, count.load(Ordering::Relaxed));
         }
     }
 }

@@ -31,17 +31,15 @@ pub(super) fn write(text: &mut Text, node: &Node) {
 /// Writes which voters this member reaches. A learner or a replica writes no series, because its links do not
 /// help to form a quorum.
 fn voters(text: &mut Text, node: &Node) {
-    let name = "kelson_cluster_voter_reachable";
-    text.family(
-        name,
-        "gauge",
+    let mut family = text.gauges(
+        "kelson_cluster_voter_reachable",
         "1 for this voter and each voter that it is connected to, and 0 for the other voters.",
     );
     let view = node.peer_view();
     if view.voters().any(|voter| voter.is_self) {
         for voter in view.voters() {
             let id = format!("{:x}", voter.record.id);
-            text.sample(name, &[("member_id", &id)], u8::from(voter.is_connected));
+            family.sample(&[("member_id", &id)], u8::from(voter.is_connected));
         }
     }
 }
@@ -55,19 +53,23 @@ fn elections(text: &mut Text, elections: &[Election]) {
         "Leader changes of the last 15 minutes that no operator has caused, among the last 16 elections.",
         failovers.count(),
     );
-    let name = "kelson_server_last_election";
-    text.family(name, "gauge", "1 for the reason of the newest election that this member has seen.");
+    let mut family = text.gauges(
+        "kelson_server_last_election",
+        "1 for the reason of the newest election that this member has seen.",
+    );
     if let Some(election) = elections.last() {
-        text.sample(name, &[("reason", election.reason.name())], 1);
+        family.sample(&[("reason", election.reason.name())], 1);
     }
 }
 
 fn disk(text: &mut Text, health: &MemberHealth) {
-    let name = "kelson_disk_stall_seconds";
-    text.family(name, "gauge", "Time for which a stalled WAL or database has made no progress; otherwise 0.");
+    let mut family = text.gauges(
+        "kelson_disk_stall_seconds",
+        "Time for which a stalled WAL or database has made no progress; otherwise 0.",
+    );
     for (label, part) in [("wal", DiskPart::Wal), ("database", DiskPart::Database)] {
         let stall = health.stall.as_ref().filter(|stall| stall.part == part);
-        text.sample(name, &[("part", label)], stall.map_or(0.0, |stall| stall.duration.as_secs_f64()));
+        family.sample(&[("part", label)], stall.map_or(0.0, |stall| stall.duration.as_secs_f64()));
     }
     let space = health.space;
     for (name, help, bytes) in [
@@ -82,9 +84,9 @@ fn disk(text: &mut Text, health: &MemberHealth) {
             space.map(|space| space.total_bytes),
         ),
     ] {
-        text.family(name, "gauge", help);
+        let mut family = text.gauges(name, help);
         if let Some(bytes) = bytes {
-            text.sample(name, &[], bytes);
+            family.sample(&[], bytes);
         }
     }
 }
@@ -109,28 +111,34 @@ fn space(text: &mut Text, node: &Node) {
 }
 
 fn links(text: &mut Text, node: &Node, health: &MemberHealth) {
-    let name = "kelson_network_one_way_link";
-    text.family(name, "gauge", "1 while member From can dial member To, but not the reverse.");
+    let mut family = text.gauges(
+        "kelson_network_one_way_link",
+        "1 while member From can dial member To, but not the reverse.",
+    );
     for (peer, _) in node.peer_metrics() {
         for (from, to) in [(node.id(), peer), (peer, node.id())] {
             let is_one_way = (health.one_way_links.iter()).any(|link| (link.from, link.to) == (from, to));
             let (from, to) = (format!("{from:x}"), format!("{to:x}"));
-            text.sample(name, &[("From", &from), ("To", &to)], u8::from(is_one_way));
+            family.sample(&[("From", &from), ("To", &to)], u8::from(is_one_way));
         }
     }
 }
 
 /// Writes the expiry of each certificate file in use, and the earliest among the clients' certificates.
 pub(crate) fn certificates(text: &mut Text, certificates: &Certificates) {
-    let name = "kelson_tls_certificate_expiry_timestamp_seconds";
-    text.family(name, "gauge", "Unix time at which the first certificate of a flag's file expires.");
+    let mut family = text.gauges(
+        "kelson_tls_certificate_expiry_timestamp_seconds",
+        "Unix time at which the first certificate of a flag's file expires.",
+    );
     for expiry in certificates.expiries() {
-        text.sample(name, &[("flag", expiry.flag)], expiry.not_after);
+        family.sample(&[("flag", expiry.flag)], expiry.not_after);
     }
     // It names no client, because the metrics need no login.
-    let name = "kelson_tls_client_certificate_expiry_timestamp_seconds";
-    text.family(name, "gauge", "Unix time at which the first certificate of the last day's clients expires.");
+    let mut family = text.gauges(
+        "kelson_tls_client_certificate_expiry_timestamp_seconds",
+        "Unix time at which the first certificate of the last day's clients expires.",
+    );
     if let Some(expiry) = certificates.clients.first_expiry() {
-        text.sample(name, &[], expiry);
+        family.sample(&[], expiry);
     }
 }

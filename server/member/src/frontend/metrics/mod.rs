@@ -113,9 +113,8 @@ impl Services {
 
 /// Writes Kelson's own version. `etcd_server_version` is that of the API.
 pub(crate) fn build(text: &mut Text) {
-    let name = "kelson_build_info";
-    text.family(name, "gauge", "Kelson's version, and the commit that it was built from.");
-    text.sample(name, &[("version", KELSON_VERSION), ("commit", KELSON_COMMIT)], 1);
+    text.gauges("kelson_build_info", "Kelson's version, and the commit that it was built from.")
+        .sample(&[("version", KELSON_VERSION), ("commit", KELSON_COMMIT)], 1);
 }
 
 fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Facts) {
@@ -160,22 +159,18 @@ fn store(text: &mut Text, status: &NodeStatus, reader: &StoreReader, facts: &Fac
             version.rsplit_once('.').map_or(&version, |(major_minor, _)| major_minor),
         );
     }
-    text.family("kelson_tls_rejected_connections_total", "counter", "TLS handshakes that failed.");
+    let mut family = text.counters("kelson_tls_rejected_connections_total", "TLS handshakes that failed.");
     for endpoint in [Endpoint::Client, Endpoint::Peer] {
-        text.sample(
-            "kelson_tls_rejected_connections_total",
-            &[("endpoint", endpoint.name())],
-            facts.rejections.count(endpoint),
-        );
+        family.sample(&[("endpoint", endpoint.name())], facts.rejections.count(endpoint));
     }
-    text.family("etcd_server_feature_enabled", "gauge", "Whether a feature gate is on.");
+    let mut family = text.gauges("etcd_server_feature_enabled", "Whether a feature gate is on.");
     for (gate, value) in facts.feature_gates.iter() {
         let stage = match gate.stage {
             Stage::Alpha => "ALPHA",
             Stage::Beta => "BETA",
         };
         let labels = [("name", gate.name), ("stage", stage)];
-        text.sample("etcd_server_feature_enabled", &labels, u8::from(value));
+        family.sample(&labels, u8::from(value));
     }
 }
 
@@ -224,8 +219,7 @@ fn leases(text: &mut Text, leases: &LeaseKeeper) {
 }
 
 fn alarms(text: &mut Text, reader: &StoreReader) {
-    let name = "etcd_debugging_server_alarms";
-    text.family(name, "gauge", "Alarms that are raised.");
+    let mut family = text.gauges("etcd_debugging_server_alarms", "Alarms that are raised.");
     for (member, kind) in reader.alarms() {
         let kind = match kind {
             AlarmKind::None => continue,
@@ -233,7 +227,7 @@ fn alarms(text: &mut Text, reader: &StoreReader) {
             AlarmKind::Corrupt => "CORRUPT",
         };
         let member = format!("{member:x}");
-        text.sample(name, &[("server_id", member.as_str()), ("alarm_type", kind)], 1);
+        family.sample(&[("server_id", member.as_str()), ("alarm_type", kind)], 1);
     }
     text.gauge("etcd_debugging_auth_revision", "Revision of users and roles.", reader.auth().revision());
     text.gauge(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kelson_raft::metrics::{Counter, Gauge, Histogram, Metrics, PeerMetrics};
 use kelson_raft::node::Node;
-use kelson_shared::base::metrics_text::Text;
+use kelson_shared::base::metrics_text::{Family, Text};
 
 /// Where a family with one series per member has its values.
 enum Measure {
@@ -164,13 +164,15 @@ pub(super) fn write(text: &mut Text, node: &Node) {
 
 /// As in etcd, a series is there from its first command on.
 fn apply(text: &mut Text, meters: &Metrics) {
-    let name = "etcd_server_apply_duration_seconds";
-    text.family(name, "histogram", "Commands being applied, each with an equal share of its entry's time.");
+    let mut family = text.histograms(
+        "etcd_server_apply_duration_seconds",
+        "Commands being applied, each with an equal share of its entry's time.",
+    );
     for (operation, succeeded, histogram) in meters.apply.labelled() {
         if histogram.cumulative().1 > 0 {
             let succeeded = if succeeded { "true" } else { "false" };
             let labels = [("version", "v3"), ("op", operation), ("success", succeeded)];
-            text.histogram_samples(name, &labels, histogram);
+            family.histogram(&labels, histogram);
         }
     }
 }
@@ -191,10 +193,12 @@ fn membership(text: &mut Text, node: &Node) {
         "Promotions while this member was the leader, including automatic ones.",
         node.metrics().promotions.get(),
     );
-    let name = "etcd_server_learner_promote_failures";
-    text.family(name, "counter", "Promotions that this member refused as the leader.");
+    let mut family = text.counters(
+        "etcd_server_learner_promote_failures",
+        "Promotions that this member refused as the leader.",
+    );
     for (reason, count) in node.metrics().promotion_failures() {
-        text.sample(name, &[("Reason", reason)], count);
+        family.sample(&[("Reason", reason)], count);
     }
 }
 
@@ -224,19 +228,18 @@ fn peers(text: &mut Text, node: &Node) {
     let peers: Vec<_> =
         node.peer_metrics().into_iter().map(|(id, meters)| (format!("{id:x}"), meters)).collect();
     for (name, label, help, measure) in PER_PEER {
-        let kind = match measure {
-            Measure::Counter(_) | Measure::Times(_) => "counter",
-            Measure::Gauge(_) => "gauge",
-            Measure::Histogram(_) => "histogram",
+        let mut family = match measure {
+            Measure::Counter(_) | Measure::Times(_) => text.counters(name, help),
+            Measure::Gauge(_) => text.gauges(name, help),
+            Measure::Histogram(_) => text.histograms(name, help),
         };
-        text.family(name, kind, help);
         for (id, meters) in &peers {
             let labels = [(label, id.as_str())];
             match measure {
-                Measure::Counter(of) => text.sample(name, &labels, of(meters).get()),
-                Measure::Times(of) => text.sample(name, &labels, of(meters).cumulative().1),
-                Measure::Gauge(of) => text.sample(name, &labels, of(meters).get()),
-                Measure::Histogram(of) => text.histogram_samples(name, &labels, of(meters)),
+                Measure::Counter(of) => family.sample(&labels, of(meters).get()),
+                Measure::Times(of) => family.sample(&labels, of(meters).cumulative().1),
+                Measure::Gauge(of) => family.sample(&labels, of(meters).get()),
+                Measure::Histogram(of) => family.histogram(&labels, of(meters)),
             }
         }
     }
@@ -249,22 +252,19 @@ fn peers(text: &mut Text, node: &Node) {
 }
 
 fn reachable(text: &mut Text, node: &Node, own: &str) {
-    let families = [
-        ("etcd_network_known_peers", "gauge", "Members this one knows."),
-        ("etcd_network_active_peers", "gauge", "Members this one is connected to."),
-        ("etcd_network_disconnected_peers_total", "counter", "Times that a member became unreachable."),
-    ];
     let peers = node.peer_metrics();
-    for (column, (name, kind, help)) in families.into_iter().enumerate() {
-        text.family(name, kind, help);
+    let per_peer = |family: &mut Family<'_>, value: &dyn Fn(u64, &PeerMetrics) -> u64| {
         for (id, meters) in &peers {
-            let values = [1, node.is_connected_to(*id).into(), meters.disconnections.get()];
-            let remote = format!("{id:x}");
-            text.sample(name, &[("Local", own), ("Remote", &remote)], values[column]);
+            family.sample(&[("Local", own), ("Remote", &format!("{id:x}"))], value(*id, meters));
         }
-        if column == 0 {
-            // etcd counts the member itself as known.
-            text.sample(name, &[("Local", own), ("Remote", own)], 1);
-        }
-    }
+    };
+    let mut known = text.gauges("etcd_network_known_peers", "Members this one knows.");
+    per_peer(&mut known, &|_, _| 1);
+    // etcd counts the member itself as known.
+    known.sample(&[("Local", own), ("Remote", own)], 1);
+    let mut active = text.gauges("etcd_network_active_peers", "Members this one is connected to.");
+    per_peer(&mut active, &|id, _| node.is_connected_to(id).into());
+    let mut lost =
+        text.counters("etcd_network_disconnected_peers_total", "Times that a member became unreachable.");
+    per_peer(&mut lost, &|_, meters| meters.disconnections.get());
 }

@@ -23,19 +23,19 @@ pub(super) fn write(
     let rules = 0..quotas.map_or(0, |quotas| quotas.rules.all().len());
     let number = |rule: usize| (rule + 1).to_string();
 
-    let name = "kelson_prefix_quota_used_ratio";
-    text.family(
-        name,
-        "gauge",
+    let mut family = text.gauges(
+        "kelson_prefix_quota_used_ratio",
         "Used share of the limit in the fullest prefix of each rule of --quota-prefix-bytes.",
     );
     for rule in rules.clone() {
         let shares = usage.iter().filter(|prefix| prefix.rule == rule).map(PrefixUsage::share);
-        text.sample(name, &[("rule", &number(rule))], shares.fold(0.0, f64::max));
+        family.sample(&[("rule", &number(rule))], shares.fold(0.0, f64::max));
     }
-    let name = "kelson_prefix_quota_refusals_total";
-    text.family(name, "counter", "Writes that each rule of --quota-prefix-bytes has refused.");
+    let mut family = text.counters(
+        "kelson_prefix_quota_refusals_total",
+        "Writes that each rule of --quota-prefix-bytes has refused.",
+    );
     for rule in rules {
-        text.sample(name, &[("rule", &number(rule))], quotas.map_or(0, |quotas| quotas.refusals(rule)));
+        family.sample(&[("rule", &number(rule))], quotas.map_or(0, |quotas| quotas.refusals(rule)));
     }
 }

@@ -16,15 +16,13 @@ pub(super) fn write(text: &mut Text, node: &Node) {
         "1 if this member is a learner that runs with --replica.",
         u8::from(node.is_replica()),
     );
-    let name = "kelson_replica_lag_entries";
-    text.family(
-        name,
-        "gauge",
+    let mut family = text.gauges(
+        "kelson_replica_lag_entries",
         "Log entries that a replica or another learner has yet to apply, as far as this member knows.",
     );
     for learner in node.members().iter().filter(|member| member.is_learner) {
         if let Some(lag) = node.lag_entries(learner.id) {
-            text.sample(name, &[("member_id", &format!("{:x}", learner.id))], lag);
+            family.sample(&[("member_id", &format!("{:x}", learner.id))], lag);
         }
     }
 }

@@ -1,20 +1,19 @@
 //! Metrics of request durations and of the response budget.
 
-use kelson_shared::base::metrics_text::Text;
+use kelson_shared::base::metrics_text::{Family, Text};
 
 use crate::api::services::metrics::{ByFate, RequestMeters};
 use crate::rpc::response_budget::BudgetUsage;
 
 /// Writes the request durations.
 pub(super) fn write(text: &mut Text, meters: &RequestMeters) {
-    let name = "etcd_server_request_duration_seconds";
-    text.family(name, "histogram", "How long requests took, by kind.");
+    let mut requests =
+        text.histograms("etcd_server_request_duration_seconds", "How long requests took, by kind.");
     for (kind, fates) in meters.labelled() {
-        by_fate(text, name, &[("type", kind)], fates);
+        by_fate(&mut requests, &[("type", kind)], fates);
     }
-    let name = "etcd_server_range_duration_seconds";
-    text.family(name, "histogram", "How long ranges took to read.");
-    by_fate(text, name, &[], &meters.ranges);
+    let mut ranges = text.histograms("etcd_server_range_duration_seconds", "How long ranges took to read.");
+    by_fate(&mut ranges, &[], &meters.ranges);
     text.histogram("etcd_mvcc_hash_duration_seconds", "Hashes of the live state.", &meters.hash);
     text.histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes of the history.", &meters.hash_kv);
 }
@@ -39,9 +38,9 @@ pub(super) fn response_budget(text: &mut Text, usage: BudgetUsage) {
     );
 }
 
-fn by_fate(text: &mut Text, name: &str, labels: &[(&str, &str)], fates: &ByFate) {
+fn by_fate(family: &mut Family<'_>, labels: &[(&str, &str)], fates: &ByFate) {
     for (succeeded, histogram) in fates.labelled() {
         let labels: Vec<_> = labels.iter().copied().chain([("success", succeeded)]).collect();
-        text.histogram_samples(name, &labels, histogram);
+        family.histogram(&labels, histogram);
     }
 }
