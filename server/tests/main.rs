@@ -35,6 +35,7 @@ mod cluster;
 #[cfg(feature = "slow-tests")]
 mod daemon;
 mod kubernetes;
+mod reference;
 mod released;
 mod secured_cluster;
 

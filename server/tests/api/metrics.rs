@@ -341,14 +341,6 @@ async fn every_metric_of_the_dashboard_and_the_alert_rules_is_served() {
     }
 }
 
-#[test]
-fn the_alert_on_the_feature_level_expects_the_newest() {
-    let rules = include_str!("../../../deploy/prometheus/kelson.rules.yaml");
-    let newest = kelson_storage::feature_level::FeatureLevel::MAX.number();
-    let expression = format!("expr: kelson_cluster_feature_level < {newest}\n");
-    assert!(rules.contains(&expression), "KelsonFeatureLevelHeldBack needs {expression}");
-}
-
 #[tokio::test]
 async fn changes_to_auth_have_their_own_labels() {
     let cluster = Cluster::fresh(1, &[]).await;

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-/// Time for which an election counts.
-const WINDOW: Duration = Duration::from_mins(15);
+use super::problem_kind::ELECTION_WINDOW_MINUTES;
 
 /// The reasons of the elections that an operator has caused.
 const PLANNED: [&str; 5] = ["startup", "requested", "shutdown", "removal", "priority"];
@@ -12,5 +11,5 @@ const PLANNED: [&str; 5] = ["startup", "requested", "shutdown", "removal", "prio
 /// Whether an election of `age`, whose reason has the label `reason`, was a recent and unplanned change of
 /// the leader.
 pub fn is_recent_failover(reason: &str, has_former_leader: bool, age: Duration) -> bool {
-    has_former_leader && !PLANNED.contains(&reason) && age <= WINDOW
+    has_former_leader && !PLANNED.contains(&reason) && age <= Duration::from_mins(ELECTION_WINDOW_MINUTES)
 }

@@ -5,16 +5,7 @@ use std::time::Duration;
 use super::report::{Election, Problem, ProblemParts, Report};
 use super::units::seconds;
 use crate::status::elections::is_recent_failover;
-use crate::status::problem_kind::ProblemKind;
-
-/// Number of unplanned elections within 15 minutes that are a problem.
-const ELECTIONS: usize = 4;
-/// Remaining validity below which a certificate is a problem: 28 days. Tools usually renew a 90-day
-/// certificate with 30 days left, so a longer time would report a rotation that works.
-const EXPIRY_SECONDS: u64 = 28 * 24 * 3600;
-/// Largest difference between two wall clocks that is not reported, in milliseconds. Source: etcd's
-/// `rafthttp/probing_status.go`.
-pub const CLOCK_SKEW_MS_MAX: u64 = 1000;
+use crate::status::problem_kind::{ELECTION_WINDOW_MINUTES, EXPIRY_DAYS, ProblemKind, UNPLANNED_ELECTIONS};
 
 impl Problem {
     /// Returns a problem with the severity, the remedy and the link of its `kind`. `member_id` is the member
@@ -55,9 +46,9 @@ pub fn frequent_elections(report: &Report) -> Option<Problem> {
         is_recent_failover(&election.reason, election.former_leader_id.is_some(), age)
     };
     let unplanned: Vec<_> = report.elections.iter().filter(is_unplanned).collect();
-    (unplanned.len() >= ELECTIONS).then(|| {
+    (unplanned.len() as u64 >= UNPLANNED_ELECTIONS).then(|| {
         let text = format!(
-            "The leader has changed {} times in 15 minutes; the last time: {}.",
+            "The leader has changed {} times in {ELECTION_WINDOW_MINUTES} minutes; the last time: {}.",
             unplanned.len(),
             unplanned[0].text
         );
@@ -78,6 +69,6 @@ pub fn expiry(report: &Report, expiry_ms: u64) -> Option<NearExpiry> {
     if expiry_ms < report.time_ms {
         return Some(NearExpiry { when: format!("expired {} ago", seconds(distance)), has_expired: true });
     }
-    (distance < EXPIRY_SECONDS)
+    (distance < EXPIRY_DAYS * 86_400)
         .then(|| NearExpiry { when: format!("expires in {}", seconds(distance)), has_expired: false })
 }

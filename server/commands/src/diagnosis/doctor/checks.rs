@@ -6,30 +6,17 @@ use std::collections::BTreeSet;
 
 use kelson_shared::base::dial_cause::TOO_OLD_REMEDY;
 use kelson_shared::base::version::{KELSON_VERSION, is_too_old};
-use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::problem_kind::{
+    BACKUP_HOURS, DISTANT_ROUND_TRIP_MS, FSYNC_MS, HISTORY_REVISIONS, NEVER_COMPACTED_REVISIONS, ProblemKind,
+    ROUND_TRIP_MS,
+};
 use kelson_shared::status::report::{Listener, Member, Problem, Report};
 use kelson_shared::status::units::{micros, seconds};
 
-use super::check::Check;
 use super::endpoint::endpoint_remedy;
 use super::finding::Finding;
-use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 use super::survey::{ClusterReports, Waiting};
-
-/// Median fsync latency from which a disk is worth replacing, in microseconds. Source: etcd's hardware
-/// guidance.
-const FSYNC_US: u64 = 10_000;
-/// Round-trip time from which a link is slow, in microseconds: half of the default heartbeat interval.
-const ROUND_TRIP_US: u64 = 50_000;
-/// Round-trip time above which a link to a witness or a learner is reported, in microseconds. Such a member
-/// may be far away. The value is the longest that the default timers are tested with.
-const DISTANT_ROUND_TRIP_US: u64 = 350_000;
-/// Number of uncompacted revisions that triggers a finding. The threshold is ten times higher after the first
-/// compaction.
-const HISTORY_REVISIONS: u64 = 100_000;
-/// Age from which the newest backup is old, in seconds.
-const BACKUP_SECONDS: u64 = 25 * 3600;
 
 /// Returns the findings that are mostly advice. `side` has the reports of the members that belong together,
 /// which in a healthy cluster is all of them.
@@ -53,13 +40,8 @@ pub(super) fn advice(side: &Side<'_>, survey: &ClusterReports) -> Vec<Finding> {
 /// Returns the findings about the endpoints and members that gave no report.
 pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
     let endpoints = survey.failed_endpoints.iter().map(|(url, cause)| {
-        Finding::new(
-            Fault,
-            Check::ENDPOINT,
-            None,
-            format!("{url} gave no report: {cause}."),
-            endpoint_remedy(cause),
-        )
+        Finding::new(ProblemKind::Endpoint, None, format!("{url} gave no report: {cause}."))
+            .with_remedy(endpoint_remedy(cause))
     });
     // Skip members that are down, which their peers report, and witnesses, which advertise no client URL. The
     // rest is only advice, because peers still report their disk latency and lag.
@@ -69,8 +51,7 @@ pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
         .filter(|(member, _)| member.is_connected && member.role != "joining" && !member.is_witness);
     let members = hidden.map(|(member, cause)| {
         let text = format!("Member {} was checked only through its peers: {cause}.", member.name);
-        let remedy = "Add a URL that reaches it to --endpoints, or correct its --advertise-client-urls.";
-        Finding::new(Advice, Check::UNCHECKED, Some(&member.id), text, remedy)
+        Finding::new(ProblemKind::Unchecked, Some(&member.id), text)
     });
     endpoints.chain(members).collect()
 }
@@ -84,7 +65,7 @@ pub(super) fn twins(survey: &ClusterReports) -> Vec<Finding> {
             "{one} and {other} have the same member id, but separate data. Each was first started alone with the same settings, \
              or one runs on a copy of the other's data."
         );
-        Finding::new(Fault, Check::SPLIT, None, text, remedy)
+        Finding::new(ProblemKind::Split, None, text).with_remedy(remedy)
     });
     findings.collect()
 }
@@ -104,7 +85,7 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
     }
     let peers = wait.peers.iter().map(|peer| format!(" Peer {}: {}.", peer.peer, peer.state));
     let text = format!("{url} does not serve yet ({}): {cause}.{}", wait.reason, peers.collect::<String>());
-    Finding::new(Fault, Check::WAITING, member_id.as_deref(), text, remedy)
+    Finding::new(ProblemKind::Waiting, member_id.as_deref(), text).with_remedy(remedy)
 }
 
 fn latencies(report: &Report) -> Vec<Finding> {
@@ -121,35 +102,29 @@ fn latencies(report: &Report) -> Vec<Finding> {
         if member.id == report.member_id {
             let slow = member
                 .fsync_us
-                .filter(|fsync| *fsync >= FSYNC_US && !report.problems.iter().any(is_reported));
+                .filter(|fsync| *fsync >= FSYNC_MS * 1000 && !report.problems.iter().any(is_reported));
             findings.extend(slow.map(|fsync| {
                 let text = format!(
                     "An fsync of member {name} takes {}, and every write waits for one.",
                     micros(fsync)
                 );
-                Finding::new(
-                    Advice,
-                    Check::DISK_LATENCY,
-                    id,
-                    text,
-                    "Give it an SSD of its own, or put --wal-dir on one.",
-                )
+                Finding::new(ProblemKind::DiskLatency, id, text)
             }));
         } else if !is_witness && (member.id > report.member_id || member.is_witness) {
             // Each link is judged by one of its ends. A witness usually gives no report, so its links are
             // judged by its peers.
-            let slow_us = if member.is_witness || member.is_learner() || own.is_some_and(Member::is_learner) {
-                DISTANT_ROUND_TRIP_US
+            let slow_ms = if member.is_witness || member.is_learner() || own.is_some_and(Member::is_learner) {
+                DISTANT_ROUND_TRIP_MS
             } else {
-                ROUND_TRIP_US
+                ROUND_TRIP_MS
             };
-            findings.extend(member.round_trip_us.filter(|time| *time >= slow_us).map(|time| {
+            findings.extend(member.round_trip_us.filter(|time| *time >= slow_ms * 1000).map(|time| {
                 let text = format!(
                     "A round trip between members {name} and {} takes {}.",
                     member.name,
                     micros(time)
                 );
-                Finding::new(Advice, Check::SLOW_LINK, None, text, &slow_link_remedy(report, member))
+                Finding::new(ProblemKind::SlowLink, None, text).with_remedy(&slow_link_remedy(report, member))
             }));
         }
     }
@@ -160,8 +135,7 @@ fn latencies(report: &Report) -> Vec<Finding> {
 /// trip as distance does. If one end leads, every write can wait for the link, and another leader helps
 /// immediately.
 fn slow_link_remedy(report: &Report, other: &Member) -> String {
-    let general = "Check the link for packet loss. If the members are far apart, move them closer, or set --heartbeat-interval to \
-                   about that time and --election-timeout to ten times it.";
+    let general = ProblemKind::SlowLink.remedy();
     let link_touches_leader = report.leads() || report.leader_id() == Some(&other.id);
     let can_lead = |member: &&Member| member.role == "follower" && member.is_connected && !member.is_witness;
     let own = report.members.iter().find(|member| member.id == report.member_id);
@@ -187,10 +161,9 @@ fn exposure(report: &Report, listener: &Listener) -> Option<Finding> {
             "accepts any host as a peer, which can read and change all data",
             "Use https peer URLs with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file.",
         ),
-        _ if !report.auth_enabled => (
-            "lets any client read and change all data",
-            "Use https client URLs with --trusted-ca-file, or run `kelson auth enable`.",
-        ),
+        _ if !report.auth_enabled => {
+            ("lets any client read and change all data", ProblemKind::OpenPort.remedy())
+        }
         Listener { has_tls: false, .. } => (
             "takes passwords and tokens in the clear",
             "Use https client URLs with --cert-file and --key-file.",
@@ -198,17 +171,15 @@ fn exposure(report: &Report, listener: &Listener) -> Option<Finding> {
         _ => return None,
     };
     let text = format!("Member {} at {} {what}.", report.name, listener.url);
-    Some(Finding::new(Advice, Check::OPEN_PORT, Some(&report.member_id), text, remedy))
+    Some(Finding::new(ProblemKind::OpenPort, Some(&report.member_id), text).with_remedy(remedy))
 }
 
 fn compaction(report: &Report) -> Option<Finding> {
     let history = report.revision.saturating_sub(report.compact_revision);
-    let limit = if report.compact_revision == 0 { HISTORY_REVISIONS } else { 10 * HISTORY_REVISIONS };
+    let limit = if report.compact_revision == 0 { NEVER_COMPACTED_REVISIONS } else { HISTORY_REVISIONS };
     (history >= limit).then(|| {
         let text = format!("{history} revisions of history are not compacted, and take memory and quota.");
-        let remedy =
-            "Set or shorten --auto-compaction-retention, unless a client such as kube-apiserver compacts.";
-        Finding::new(Advice, Check::COMPACTION, None, text, remedy)
+        Finding::new(ProblemKind::Compaction, None, text)
     })
 }
 
@@ -219,14 +190,7 @@ fn kubernetes_compaction(reports: &[&Report]) -> Option<Finding> {
         report.database.quota_bytes.is_some() && quotas.is_used_by_kubernetes && !quotas.compacts_near_quota
     };
     let text = "Kubernetes uses this cluster. If history fills the quota, kube-apiserver can no longer compact, and stays read-only.";
-    let advice = Finding::new(
-        Advice,
-        Check::COMPACT_NEAR_QUOTA,
-        None,
-        text.to_owned(),
-        "Start all members with --compact-near-quota.",
-    );
-    reports.iter().any(is_at_risk).then_some(advice)
+    reports.iter().any(is_at_risk).then(|| Finding::new(ProblemKind::CompactNearQuota, None, text))
 }
 
 fn versions(side: &Side<'_>, survey: &ClusterReports) -> Option<Finding> {
@@ -242,7 +206,7 @@ fn versions(side: &Side<'_>, survey: &ClusterReports) -> Option<Finding> {
             "Members of cluster {} run Kelson {version}, which cannot share a cluster with {KELSON_VERSION}.",
             side.head().cluster_id
         );
-        return Some(Finding::new(Advice, Check::VERSIONS, None, text, TOO_OLD_REMEDY));
+        return Some(Finding::new(ProblemKind::Versions, None, text).with_remedy(TOO_OLD_REMEDY));
     }
     (versions.len() > 1).then(|| {
         let text = format!(
@@ -250,13 +214,7 @@ fn versions(side: &Side<'_>, survey: &ClusterReports) -> Option<Finding> {
             side.head().cluster_id,
             versions.into_iter().collect::<Vec<_>>().join(", ")
         );
-        Finding::new(
-            Advice,
-            Check::VERSIONS,
-            None,
-            text,
-            "Finish the upgrade, one member at a time. New features wait for the last one.",
-        )
+        Finding::new(ProblemKind::Versions, None, text)
     })
 }
 
@@ -272,23 +230,22 @@ fn backups(reports: &[&Report]) -> Option<Finding> {
     let is_set_up = reports.iter().any(is_set_up);
     let text = match ages.min() {
         None if is_set_up => return None,
-        Some(age) if age < BACKUP_SECONDS => return None,
+        Some(age) if age < BACKUP_HOURS * 3600 => return None,
         Some(age) => format!("The newest backup is {} old.", seconds(age)),
         None => "No member has made a backup, or sent a snapshot since it started.".to_owned(),
     };
     let remedy = match is_set_up {
         true => "Check the members' logs for a failing backup, or shorten --auto-backup-interval.",
-        false => "Set --archive-url or --auto-backup-dir, or check the job that runs `kelson snapshot save`.",
+        false => ProblemKind::BackupAge.remedy(),
     };
-    Some(Finding::new(Advice, Check::BACKUP_AGE, None, text, remedy))
+    Some(Finding::new(ProblemKind::BackupAge, None, text).with_remedy(remedy))
 }
 
 fn only_witnesses(report: &Report) -> Option<Finding> {
     let mut voters = report.members.iter().filter(|member| !member.is_learner()).peekable();
     let has_only_witnesses = voters.peek().is_some() && voters.all(|member| member.is_witness);
-    let text = "Every voter is a witness, so clients that discover endpoints find none.".to_owned();
-    let remedy = "Restart the members that serve clients with --advertise-client-urls in place of --witness.";
-    has_only_witnesses.then(|| Finding::new(Fault, Check::ONLY_WITNESSES, None, text, remedy))
+    let text = "Every voter is a witness, so clients that discover endpoints find none.";
+    has_only_witnesses.then(|| Finding::new(ProblemKind::OnlyWitnesses, None, text))
 }
 
 fn voters(report: &Report) -> Option<Finding> {
@@ -300,5 +257,5 @@ fn voters(report: &Report) -> Option<Finding> {
         }
         _ => return None,
     };
-    Some(Finding::new(Advice, Check::VOTERS, None, text, "Run 3 or 5 voters."))
+    Some(Finding::new(ProblemKind::Voters, None, text))
 }

@@ -4,10 +4,9 @@
 //! etcd's Go client reads its file again at each handshake, so that file may be renewed already.
 
 use kelson_shared::status::problem::expiry;
+use kelson_shared::status::problem_kind::ProblemKind;
 
-use super::check::Check;
 use super::finding::Finding;
-use super::finding::Severity::Advice;
 use super::sides::Side;
 use crate::diagnosis::status::client_certificates::in_use;
 
@@ -22,15 +21,14 @@ pub(super) fn advice(side: &Side<'_>) -> Vec<Finding> {
         .filter_map(|used| {
             let when = expiry(side.head(), used.certificate.expiry_ms)?.when;
             let text = format!("The certificate of {} {when} ({}).", used.client(), used.connections());
-            let remedy = "Renew it. If you have, reconnect the client, which still uses the old one.";
-            Some(Finding::new(Advice, Check::CLIENT_CERTIFICATE, None, text, remedy))
+            Some(Finding::new(ProblemKind::ClientCertificate, None, text))
         })
         .collect();
     if findings.len() > FINDINGS_MAX {
         let text = format!("More certificates of clients expire soon: {}.", findings.len() - FINDINGS_MAX);
         let remedy = "`kelson status -w json` lists those of one member, under client_certificates.";
         findings.truncate(FINDINGS_MAX);
-        findings.push(Finding::new(Advice, Check::CLIENT_CERTIFICATE, None, text, remedy));
+        findings.push(Finding::new(ProblemKind::ClientCertificate, None, text).with_remedy(remedy));
     }
     findings
 }

@@ -1,14 +1,10 @@
 //! Finds the members whose wall clocks are wrong, from the offsets that the members have measured. No I/O.
 
-use kelson_shared::status::problem::CLOCK_SKEW_MS_MAX;
+use kelson_shared::status::problem_kind::{CLOCK_SKEW_MS_MAX, ProblemKind};
 use kelson_shared::status::report::Report;
 use kelson_shared::status::units::seconds;
 
-use super::check::Check;
 use super::finding::Finding;
-use super::finding::Severity::Advice;
-
-const REMEDY: &str = "Synchronize the clocks with NTP. JWTs, certificates and the archive depend on them.";
 
 /// Returns a finding for each member whose clock differs from that of a majority. If the clocks differ and no
 /// majority agrees, it returns one finding that blames no member.
@@ -29,7 +25,7 @@ pub(super) fn skew(reports: &[&Report]) -> Vec<Finding> {
             if offset > reference { "ahead of" } else { "behind" },
             report.name_of(reference_id)
         );
-        Finding::new(Advice, Check::CLOCK_SKEW, is_blamed.then_some(id), text, REMEDY)
+        Finding::new(ProblemKind::ClockSkew, is_blamed.then_some(id), text)
     };
     let median = clocks[clocks.len() / 2];
     let outliers: Vec<_> = clocks.iter().filter(|(offset, _)| differ(*offset, median.0)).collect();

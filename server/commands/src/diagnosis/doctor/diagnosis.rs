@@ -98,7 +98,7 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
                 "Run this again, since an election may have just ended. {}",
                 ProblemKind::NoLeader.remedy()
             );
-            Finding::of_kind(ProblemKind::NoLeader, Some(&report.member_id), text, &remedy)
+            Finding::new(ProblemKind::NoLeader, Some(&report.member_id), text).with_remedy(&remedy)
         }));
         findings.extend(problems::quorum_at_risk(head));
     }
@@ -133,5 +133,5 @@ fn no_leader(side: &Side) -> Finding {
     } else {
         ("The cluster has no leader, and serves no writes or linearizable reads.", remedy)
     };
-    Finding::of_kind(ProblemKind::NoLeader, None, text.to_owned(), &remedy)
+    Finding::new(ProblemKind::NoLeader, None, text).with_remedy(&remedy)
 }

@@ -1,6 +1,7 @@
 //! What to do about an endpoint that gave the doctor no report.
 
 use kelson_shared::base::dial_cause::{Cause, TOO_OLD_REMEDY};
+use kelson_shared::status::problem_kind::ProblemKind;
 
 use crate::diagnosis::status::client::TOO_OLD_WORDS;
 
@@ -18,6 +19,6 @@ pub(super) fn endpoint_remedy(error: &str) -> &'static str {
     } else if has("fatal alert") && Cause::of(error) == Cause::Certificate {
         "The member runs, but rejects this client. Check that --cert has not expired, and is from a CA in its --trusted-ca-file."
     } else {
-        "Check that the member runs, and check --endpoints, --cacert, --cert and --user."
+        ProblemKind::Endpoint.remedy()
     }
 }

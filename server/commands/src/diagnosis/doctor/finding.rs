@@ -6,12 +6,9 @@ use std::fmt::Write;
 use kelson_shared::base::escape::json_for_terminal;
 use kelson_shared::base::key_text::printable;
 use kelson_shared::base::manual::advice_lines;
-use kelson_shared::status::problem_kind::ProblemKind;
-pub(super) use kelson_shared::status::problem_kind::Severity;
+use kelson_shared::status::problem_kind::{ProblemKind, Severity};
 use kelson_shared::status::report::Report;
 use serde::Serialize;
-
-use super::check::Check;
 
 /// One thing that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -31,27 +28,20 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub(super) fn new(
-        severity: Severity,
-        check: Check,
-        member_id: Option<&str>,
-        text: String,
-        remedy: &str,
-    ) -> Self {
+    /// Returns a finding with the severity, the remedy and the link of its `kind`.
+    pub(super) fn new(kind: ProblemKind, member_id: Option<&str>, text: impl Into<String>) -> Self {
         Self {
-            severity,
-            check: check.name.to_owned(),
+            severity: kind.severity(),
+            check: kind.name().to_owned(),
             member_id: member_id.map(str::to_owned),
-            text,
-            remedy: remedy.to_owned(),
-            link: Some(check.link.to_owned()),
+            text: text.into(),
+            remedy: kind.remedy().to_owned(),
+            link: Some(kind.link().to_owned()),
         }
     }
 
-    /// Returns a finding with the name, the severity and the link of a `kind` that members report too.
-    pub(super) fn of_kind(kind: ProblemKind, member_id: Option<&str>, text: String, remedy: &str) -> Self {
-        let (name, link) = (kind.name(), kind.link());
-        Self::new(kind.severity(), Check { name, link }, member_id, text, remedy)
+    pub(super) fn with_remedy(self, remedy: &str) -> Self {
+        Self { remedy: remedy.to_owned(), ..self }
     }
 }
 

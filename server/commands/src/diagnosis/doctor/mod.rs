@@ -3,7 +3,6 @@
 //! `survey.rs` fetches each member's status report, `diagnosis.rs` judges them without I/O, and `finding.rs`
 //! prints the result.
 
-mod check;
 mod checks;
 mod client_certificates;
 mod clocks;

@@ -183,7 +183,7 @@ impl<'s, 'r> Network<'s, 'r> {
             (ProblemKind::Unreachable, format!("runs, but is cut off from {peers}"))
         };
         let text = format!("Member {} {state}: {why}{error}.", head.name_of(id));
-        Finding::of_kind(kind, Some(id), text, remedy)
+        Finding::new(kind, Some(id), text).with_remedy(remedy)
     }
 
     fn finding_for_links(&self, dials: &[Dial<'r>]) -> Finding {
@@ -198,6 +198,6 @@ impl<'s, 'r> Network<'s, 'r> {
             "Links between running members fail, and the fault can be at either end: {}. The cause: {why}{error}.",
             listed.join(", ")
         );
-        Finding::of_kind(ProblemKind::Unreachable, None, text, remedy)
+        Finding::new(ProblemKind::Unreachable, None, text).with_remedy(remedy)
     }
 }

@@ -1,10 +1,9 @@
 //! The advice about read replicas. No I/O.
 
+use kelson_shared::status::problem_kind::ProblemKind;
 use kelson_shared::status::report::{Member, Report};
 
-use super::check::Check;
 use super::finding::Finding;
-use super::finding::Severity::Advice;
 
 /// Returns the advice about the members that `report` lists.
 pub(super) fn advice(report: &Report) -> impl Iterator<Item = Finding> {
@@ -14,8 +13,7 @@ pub(super) fn advice(report: &Report) -> impl Iterator<Item = Finding> {
 fn voting_replica(member: &Member) -> Option<Finding> {
     (member.has_replica_flag && member.is_voter()).then(|| {
         let text = format!("Member {} runs with --replica, but it is a voter.", member.name);
-        let remedy = "If it is meant to vote, remove the flag. Otherwise remove the member, empty its data directory, and add it again with --learner.";
-        Finding::new(Advice, Check::VOTING_REPLICA, Some(&member.id), text, remedy)
+        Finding::new(ProblemKind::VotingReplica, Some(&member.id), text)
     })
 }
 
@@ -28,6 +26,6 @@ fn learner_limit(report: &Report) -> Option<Finding> {
         let text = format!(
             "Replicas use up --max-learners={limit}, so `kubeadm join` cannot add a control plane node."
         );
-        Finding::new(Advice, Check::MAX_LEARNERS, None, text, "Raise --max-learners on all members.")
+        Finding::new(ProblemKind::MaxLearners, None, text)
     })
 }

@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kelson_shared::base::dial_cause::Cause;
 use kelson_shared::base::escape::shell_word;
-use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::problem_kind::{ProblemKind, Severity};
 use kelson_shared::status::report::{FailedDial, Report};
 
-use super::check::Check;
 use super::finding::Finding;
-use super::finding::Severity::{Advice, Fault};
 use super::sides::Side;
 
 /// A failed test dial, with the report of the member that has made it.
@@ -79,7 +77,10 @@ fn finding_for_dialer(failure: Failure<'_>) -> Finding {
         "Member {} cannot open new connections to its peers, and would not return after a restart: {why}.",
         dialer.name_of(id)
     );
-    Finding::new(Fault, Check::NEW_CONNECTIONS, Some(id), text, remedy)
+    Finding {
+        severity: Severity::Fault,
+        ..Finding::new(ProblemKind::NewConnections, Some(id), text).with_remedy(remedy)
+    }
 }
 
 /// Returns the finding about the member that all `failures` have dialed.
@@ -97,8 +98,8 @@ fn finding_for_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
         dialer.member_id != *id && own.count() >= url_count
     };
     let severity = match failures.iter().any(|(dialer, _)| fails_at_every_url(dialer)) {
-        true => Fault,
-        false => Advice,
+        true => Severity::Fault,
+        false => Severity::Advice,
     };
 
     let advertised_urls = side.report_of(id).map_or(&[][..], |own| &own.advertised_peer_urls);
@@ -108,7 +109,10 @@ fn finding_for_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
         let text = format!(
             "Member {name} takes no new connection at its peer URL {url}, which the open ones hide until a restart: {why}."
         );
-        return Finding::new(severity, Check::NEW_CONNECTIONS, Some(id), text, remedy);
+        return Finding {
+            severity,
+            ..Finding::new(ProblemKind::NewConnections, Some(id), text).with_remedy(remedy)
+        };
     }
     let advertised_urls = advertised_urls.join(",");
     let text =
@@ -118,5 +122,5 @@ fn finding_for_target(side: &Side<'_>, failures: &[Failure<'_>]) -> Finding {
          reachable at the listed URL.",
         shell_word(&advertised_urls)
     );
-    Finding::new(severity, Check::PEER_URL, Some(id), text, &remedy)
+    Finding { severity, ..Finding::new(ProblemKind::PeerUrl, Some(id), text).with_remedy(&remedy) }
 }

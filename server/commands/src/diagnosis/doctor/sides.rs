@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use kelson_shared::status::problem_kind::ProblemKind;
 use kelson_shared::status::report::{Member, Report};
 use kelson_shared::status::units::bytes;
 
-use super::check::Check;
 use super::finding::Finding;
-use super::finding::Severity::{Advice, Fault};
 
 /// The reports of members that belong together. A healthy cluster is one side.
 pub(super) struct Side<'r> {
@@ -105,8 +104,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
             side.names(),
             other.cluster_id
         );
-        let remedy = "Correct --endpoints. If clients use the same list, stop the members of the cluster that is not wanted.";
-        return vec![Finding::new(Fault, Check::CLUSTER_ID, None, text, remedy)];
+        return vec![Finding::new(ProblemKind::ClusterId, None, text)];
     }
     let is_split_brain = other.leader_id().is_some() && (side.serves() || !first.serves());
     if is_split_brain {
@@ -118,9 +116,7 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
             side.names(),
             other.revision
         );
-        let remedy = "Stop the part that is not wanted, and save a snapshot of it first: each has writes that the other lacks. \
-                      Then add its members to the other as new ones.";
-        return vec![Finding::new(Fault, Check::SPLIT, None, text, remedy)];
+        return vec![Finding::new(ProblemKind::Split, None, text)];
     }
     // Without a leader on either side, nothing shows which one is left over.
     let has_leader = head.leader_id().is_some();
@@ -132,10 +128,10 @@ pub(super) fn separation(first: &Side<'_>, side: &Side<'_>) -> Vec<Finding> {
         );
         let remedy = match first.serves() {
             true => REPLACE_ODD_MEMBER,
-            false => "Stop the side that is not wanted, and add its members to the other as new ones.",
+            false => ProblemKind::OtherHistory.remedy(),
         };
         let member_id = has_leader.then_some(report.member_id.as_str());
-        Finding::new(Fault, Check::OTHER_HISTORY, member_id, text, remedy)
+        Finding::new(ProblemKind::OtherHistory, member_id, text).with_remedy(remedy)
     });
     left_over.collect()
 }
@@ -155,7 +151,7 @@ fn left_out_of_restore(serving: &Side<'_>, report: &Report) -> Finding {
         serving.names(),
         serving.head().cluster_id
     );
-    Finding::new(Fault, Check::CLUSTER_ID, Some(&report.member_id), text, REPLACE_ODD_MEMBER)
+    Finding::new(ProblemKind::ClusterId, Some(&report.member_id), text).with_remedy(REPLACE_ODD_MEMBER)
 }
 
 /// Returns the settings in which the members of `side` differ.
@@ -176,38 +172,18 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
         let state = if report.archive.is_some() { "on" } else { "off" };
         (own.is_voter() && !own.is_witness).then(|| state.to_owned())
     };
+    let reports = &side.reports;
     let findings = [
-        difference(
-            &side.reports,
-            (Check::ARCHIVE_SETTINGS, "continuous backup"),
-            archive,
-            "Give all the same --archive-url, because a member without it cannot upload the changes when the \
-             others fail. After `kubeadm join`, run `kelson cluster pull` and `kelson cluster apply`.",
-        ),
-        difference(
-            &side.reports,
-            (Check::QUOTAS, "--compact-near-quota"),
-            near_quota,
-            "Give all the same value. The leader's decides.",
-        ),
-        difference(
-            &side.reports,
-            (Check::QUOTAS, "--quota-prefix-bytes"),
-            prefix_rules,
-            "Give all the same rules. Each member enforces its own, on the writes of its own clients.",
-        ),
-        difference(
-            &side.reports,
-            (Check::QUOTAS, "quotas"),
-            quota,
-            "Give all the same --quota-backend-bytes. The smallest among the voters stops the puts of the whole cluster.",
-        ),
-        difference(
-            &side.reports,
-            (Check::ENCRYPTION, "encryption at rest"),
-            key,
-            "Give all the same keys, unless that is intended. Each member has all the data.",
-        ),
+        difference(reports, ProblemKind::ArchiveSettings, "continuous backup", archive),
+        difference(reports, ProblemKind::Quotas, "--compact-near-quota", near_quota)
+            .map(|finding| finding.with_remedy("Give all the same value. The leader's decides.")),
+        difference(reports, ProblemKind::Quotas, "--quota-prefix-bytes", prefix_rules).map(|finding| {
+            finding.with_remedy(
+                "Give all the same rules. Each member enforces its own, on the writes of its own clients.",
+            )
+        }),
+        difference(reports, ProblemKind::Quotas, "quotas", quota),
+        difference(reports, ProblemKind::Encryption, "encryption at rest", key),
     ];
     findings.into_iter().flatten()
 }
@@ -215,7 +191,6 @@ pub(super) fn settings(side: &Side<'_>) -> impl Iterator<Item = Finding> {
 /// Returns the replicated state in which `reports` differ. Their members are connected, so a difference
 /// rarely lasts.
 pub(super) fn views(reports: &[&Report]) -> impl Iterator<Item = Finding> {
-    const REMEDY: &str = "Run this again. If it lasts, see the logs of the members that differ.";
     let leader = |report: &Report| Some(report.name_of(report.leader_id()?).to_owned());
     let members = |report: &Report| {
         let mut ids: Vec<_> = report.members.iter().map(|member| member.id.as_str()).collect();
@@ -224,9 +199,9 @@ pub(super) fn views(reports: &[&Report]) -> impl Iterator<Item = Finding> {
     };
     let level = |report: &Report| Some(format!("level {}", report.feature_level));
     let findings = [
-        difference(reports, (Check::LEADERS, "leaders"), leader, REMEDY),
-        difference(reports, (Check::MEMBER_LISTS, "lists of members"), members, REMEDY),
-        difference(reports, (Check::FEATURE_LEVELS, "feature levels"), level, REMEDY),
+        difference(reports, ProblemKind::Leaders, "leaders", leader),
+        difference(reports, ProblemKind::MemberLists, "lists of members", members),
+        difference(reports, ProblemKind::FeatureLevels, "feature levels", level),
     ];
     findings.into_iter().flatten()
 }
@@ -234,9 +209,9 @@ pub(super) fn views(reports: &[&Report]) -> impl Iterator<Item = Finding> {
 /// Returns the advice that `reports` differ in `value`, which is `None` where it is unknown.
 fn difference(
     reports: &[&Report],
-    (check, what): (Check, &str),
+    kind: ProblemKind,
+    what: &str,
     value: impl Fn(&Report) -> Option<String>,
-    remedy: &str,
 ) -> Option<Finding> {
     let mut groups = BTreeMap::<String, Vec<&Report>>::new();
     for report in reports {
@@ -248,6 +223,6 @@ fn difference(
         let group = |(value, reports): (String, Vec<_>)| format!("{value} on {}", names(reports.into_iter()));
         let groups: Vec<_> = groups.into_iter().map(group).collect();
         let text = format!("The members differ in their {what}: {}.", groups.join("; "));
-        Finding::new(Advice, check, None, text, remedy)
+        Finding::new(kind, None, text)
     })
 }

@@ -1,6 +1,7 @@
 //! Tests of the diagnosis, on reports that are made up.
 
 use kelson_shared::config::urls::Url;
+use kelson_shared::status::problem_kind::Severity::Fault;
 use kelson_shared::status::report::{
     ClientCertificate, ClientCertificates, Election, FailedDial, Link, Listener, Member, Problem, Quotas,
     Report, Snapshot,
@@ -9,7 +10,6 @@ use kelson_shared::status::wait::{Reason, Wait};
 
 use super::diagnosis::diagnose;
 use super::finding::Finding;
-use super::finding::Severity::Fault;
 use super::survey::{ClusterReports, Waiting};
 
 const NOW_MS: u64 = 1_000_000_000;

@@ -2,16 +2,12 @@
 //! writes after its files have vanished.
 
 use kelson_shared::rpc::errors::{ClientError, Code};
-use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::problem_kind::{INODES_MIN, ProblemKind};
 use kelson_storage::disk::DiskSpace;
 
 use super::ServiceContext;
 
 const MIB: u64 = 1 << 20;
-
-/// Free inodes below which a volume is reported. A member creates a few files at a time, and its log has some
-/// dozens.
-const INODES_MIN: u64 = 100;
 
 /// One thing that is wrong with a volume.
 pub(crate) struct Warning {

@@ -1,5 +1,5 @@
 //! Decides what in a report needs attention, so that the page, `kelson status` and `kelson doctor` agree. The
-//! alert rules in `deploy/prometheus/` have the same thresholds, except that they tolerate a short stall.
+//! thresholds are those of the table in [`kelson_shared::status::problem_kind`].
 
 use kelson_archive::deletion::is_lock;
 use kelson_archive::member::Task;
@@ -7,29 +7,14 @@ use kelson_raft::space::QUOTA_ROOM_PERCENT;
 use kelson_shared::base::dial_cause::Cause;
 use kelson_shared::status::problem::{NearExpiry, expiry, frequent_elections};
 use kelson_shared::status::problem_kind::{
-    DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY,
+    ARCHIVE_SECONDS, BACKUP_INTERVALS, DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, LAG_ENTRIES,
+    NEAR_QUOTA_MINUTES, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY, QUOTA_PERCENT, SLOW_FSYNC_MS,
 };
 use kelson_shared::status::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, Report};
 use kelson_shared::status::units::{bytes, micros, percent, seconds};
 use kelson_storage::disk::DiskSpace;
 
 use crate::api::services::{ServiceContext, volumes};
-
-/// Share of the quota from which the size is a problem, in percent.
-const QUOTA_PERCENT: u128 = 80;
-/// Time for which a compaction near the quota is a problem, in seconds.
-const NEAR_QUOTA_SECONDS: u64 = 3600;
-/// Number of entries from which a member's lag is a problem. A healthy member is behind by the entries in
-/// flight.
-const LAG_ENTRIES: u64 = 1000;
-/// Number of backup intervals without a backup that are a problem.
-const BACKUP_INTERVALS: u64 = 2;
-/// Age of the newest restorable time from which it is a problem, in seconds. An idle cluster archives each
-/// minute.
-const ARCHIVE_SECONDS: u64 = 300;
-/// Median fsync latency from which a disk is slow, in microseconds: the default heartbeat interval, and
-/// several times what a rotating disk takes.
-const SLOW_FSYNC_US: u64 = 100_000;
 
 /// Returns the problems that `report` shows, in the order of [`sort`].
 pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
@@ -185,7 +170,7 @@ fn disk_speed(member: &Member, name: &str) -> Option<Problem> {
         );
         return Some(Problem::about(ProblemKind::StalledDisk, &member.id, text));
     }
-    let fsync = member.fsync_us.filter(|fsync| *fsync >= SLOW_FSYNC_US)?;
+    let fsync = member.fsync_us.filter(|fsync| *fsync >= SLOW_FSYNC_MS * 1000)?;
     let text = format!("The disk of member {name} is slow: an fsync takes {}.", micros(fsync));
     Some(Problem::about(ProblemKind::SlowDisk, &member.id, text))
 }
@@ -273,7 +258,7 @@ fn quota(report: &Report) -> Option<Problem> {
     let in_use = u128::from(report.database.in_use_bytes);
     let percent = (in_use * 100).checked_div(report.database.quota_bytes?.into())?;
     let text = format!("The database uses {percent}% of its quota.{}", largest_prefix(report));
-    (percent >= QUOTA_PERCENT).then(|| Problem::new(ProblemKind::Quota, Some(&report.member_id), text))
+    (percent >= QUOTA_PERCENT.into()).then(|| Problem::new(ProblemKind::Quota, Some(&report.member_id), text))
 }
 
 fn compaction_near_quota(report: &Report) -> Option<Problem> {
@@ -282,12 +267,13 @@ fn compaction_near_quota(report: &Report) -> Option<Problem> {
         "History was discarded {} ago, because the database was near its quota or short of disk space.",
         seconds(age)
     );
-    (age < NEAR_QUOTA_SECONDS)
+    (age < NEAR_QUOTA_MINUTES * 60)
         .then(|| Problem::new(ProblemKind::CompactionNearQuota, Some(&report.member_id), text))
 }
 
 fn prefix_quota(usage: &PrefixQuota) -> Option<Problem> {
-    let is_nearly_full = u128::from(usage.bytes) * 100 >= u128::from(usage.limit_bytes) * QUOTA_PERCENT;
+    let is_nearly_full =
+        u128::from(usage.bytes) * 100 >= u128::from(usage.limit_bytes) * u128::from(QUOTA_PERCENT);
     if !is_nearly_full && !usage.is_full {
         return None;
     }

@@ -8,15 +8,11 @@
 use std::time::Duration;
 
 use kelson_raft::node::{InabilityCause, Reach};
-use kelson_shared::status::problem_kind::ProblemKind;
+use kelson_shared::status::problem_kind::{ProblemKind, UNABLE_FAULT_SECONDS};
 use kelson_shared::status::report::Problem;
 use kelson_shared::status::units::seconds;
 
 use crate::api::services::ServiceContext;
-
-/// Time from which an inability to serve is a fault, although the member reaches a quorum. With the default
-/// timers, a leader that cannot serve has been replaced by then.
-const UNABLE_FAULT_AFTER: Duration = Duration::from_secs(10);
 
 /// Returns the problems of this member, whose id is `member_id`.
 pub(super) fn problems(context: &ServiceContext, member_id: &str, reach: Reach) -> Vec<Problem> {
@@ -45,7 +41,7 @@ fn unable_to_serve(
         false => "Its clients wait until they time out.",
     };
     Problem::new(ProblemKind::UnableToServe, Some(member_id), format!("{unable} {effect}"))
-        .critical_if(lasted >= UNABLE_FAULT_AFTER)
+        .critical_if(lasted.as_secs() >= UNABLE_FAULT_SECONDS)
 }
 
 fn quorum_at_risk(reach: Reach) -> Option<Problem> {

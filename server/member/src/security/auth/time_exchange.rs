@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_raft::node::{Bulletin, Node};
-use kelson_shared::status::problem::CLOCK_SKEW_MS_MAX;
+use kelson_shared::status::problem_kind::CLOCK_SKEW_MS_MAX;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;

@@ -1,0 +1,3 @@
+//! Compares the alert rules with the code.
+
+mod alerts;
