@@ -1,4 +1,6 @@
 # Unit tests for `promtool test rules`. Each alert must fire for the instance "bad", and not for "good".
+# .ci/check-monitoring runs them twice: as they are, and with the Prometheus operator's labels on each line that does
+# not name a `cluster`. In the second run, only an alert that has kept `cluster` and `namespace` counts.
 rule_files: [kelson.rules.yaml]
 tests:
   # `e2e/monitoring/test_alerts.py` tests the first group against real incidents. These are the cases that it leaves out.
@@ -50,6 +52,66 @@ tests:
         exp_samples:
           - { labels: '{alertname="KelsonMemberUnableToServe", instance="bad"}', value: 1 }
           - { labels: '{alertname="KelsonCorruptAlarm", job="bad"}', value: 1 }
+  # The rest of the first group, to see that those alerts keep their labels.
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_build_info{job="j", instance="a"}', values: '1x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="a", member_id="a"}', values: '1x90' }
+      - { series: 'kelson_cluster_voter_reachable{job="j", instance="a", member_id="b"}', values: '0x90' }
+      - { series: 'etcd_server_has_leader{job="j", instance="a"}', values: '0x90' }
+      - { series: 'kelson_server_recent_unplanned_elections{job="j", instance="a"}', values: '4x90' }
+      - { series: 'process_start_time_seconds{job="j", instance="a"}', values: '0+60x90' }
+      - { series: 'etcd_debugging_server_alarms{job="j", instance="a", alarm_type="NOSPACE"}', values: '1x90' }
+      - { series: 'grpc_server_handled_total{job="j", instance="a", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_code="Unavailable"}', values: '0+9x90' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="KelsonQuorumLost"}', value: 1 }
+          - { labels: '{alertname="KelsonNoLeader"}', value: 1 }
+          - { labels: '{alertname="KelsonFrequentElections"}', value: 1 }
+          - { labels: '{alertname="KelsonMemberRestarting"}', value: 1 }
+          - { labels: '{alertname="KelsonNoSpaceAlarm"}', value: 1 }
+          - { labels: '{alertname="KelsonRequestsFailing"}', value: 1 }
+  # A healthy cluster does not hide the outage of another one with the same job name.
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_cluster_voter_reachable{cluster="bad", job="j", instance="a", member_id="a"}', values: '1x3 stale' }
+      - { series: 'kelson_cluster_voter_reachable{cluster="good", job="j", instance="a", member_id="a"}', values: '1x90' }
+    alert_rule_test:
+      - alertname: KelsonQuorumLost
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { cluster: bad, job: j, severity: critical }
+            exp_annotations:
+              summary: No scraped member has a leader or reaches a quorum, or all targets are down or gone.
+              description: j serves no writes, unless only the scrapes fail. Run `kelson doctor`, and try to start the members that are down before any recovery.
+              runbook_url: docs/recovery/lost-quorum.md
+  # A description has the name of a member or a prefix. Without a name, it has the id.
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_cluster_member_info{cluster="c", job="j", instance="a", member_id="a1", member_name="m1"}', values: '1x90' }
+      - { series: 'kelson_network_one_way_link{cluster="c", job="j", instance="a", From="a1", To="b2"}', values: '1x90' }
+      - { series: 'kelson_prefix_quota_info{cluster="c", job="j", instance="a", rule="1", prefix="/tenants/*/"}', values: '1x90' }
+      - { series: 'kelson_prefix_quota_info{cluster="c", job="j", instance="a", rule="2", prefix="/other/"}', values: '1x90' }
+      - { series: 'kelson_prefix_quota_used_ratio{cluster="c", job="j", instance="a", rule="1"}', values: '1x90' }
+    alert_rule_test:
+      - alertname: KelsonOneWayLink
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { cluster: c, job: j, From: a1, To: b2, severity: warning }
+            exp_annotations:
+              summary: Two members can connect in only one direction.
+              description: Member b2 cannot dial member m1 (a1). Check the peer URL and the certificate of the latter, and the firewall and DNS between them.
+              runbook_url: docs/recovery.md#members-cannot-open-new-connections
+      - alertname: KelsonPrefixQuotaNearlyUsed
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { cluster: c, job: j, instance: a, rule: "1", severity: warning }
+            exp_annotations:
+              summary: A prefix takes 80% of its quota.
+              description: a will refuse new keys below /tenants/*/ (rule 1 of --quota-prefix-bytes). `kelson doctor` names the prefix that is nearly full.
+              runbook_url: docs/recovery/quota.md#a-prefix-is-full
   - interval: 1m
     input_series:
       - { series: 'kelson_archive_age_seconds{job="bad", instance="a"}', values: '5+60x90' }
@@ -70,6 +132,41 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="KelsonArchiveGap", alertstate="firing"})
         eval_time: 15m
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
+  # The members return after a crash, one of them at its old address. Both end a gap before their first scrape.
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_archive_gaps_total{instance="moved"}', values: '_x100 1x90' }
+      - { series: 'kelson_log_dropped_lines_total{instance="moved"}', values: '_x100 7x90' }
+      - { series: 'process_start_time_seconds{instance="moved"}', values: '_x100 6000x90' }
+      - { series: 'kelson_archive_gaps_total{instance="again"}', values: '1x190' }
+      - { series: 'process_start_time_seconds{instance="again"}', values: '0x99 6000x90' }
+      - { series: 'kelson_archive_gaps_total{instance="good"}', values: '_x100 0x90' }
+      - { series: 'process_start_time_seconds{instance="good"}', values: '_x100 6000x90' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertstate="firing"})
+        eval_time: 105m
+        exp_samples: [{ labels: '{instance="moved"}', value: 2 }, { labels: '{instance="again"}', value: 1 }]
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 170m
+  - interval: 1m
+    input_series:
+      - { series: 'kelson_archive_age_seconds{job="j", instance="good"}', values: '30x90' }
+      - { series: 'kelson_archive_age_seconds{job="j", instance="bad"}', values: '0x90' }
+      - { series: 'etcd_server_is_learner{job="j", instance="bad"}', values: '0x90' }
+      - { series: 'kelson_server_leader_priority{job="j", instance="bad"}', values: '0x90' }
+      - { series: 'kelson_archive_age_seconds{job="j", instance="replica"}', values: '0x90' }
+      - { series: 'etcd_server_is_learner{job="j", instance="replica"}', values: '1x90' }
+      - { series: 'kelson_server_leader_priority{job="j", instance="replica"}', values: '0x90' }
+      - { series: 'kelson_archive_age_seconds{job="j", instance="witness"}', values: '0x90' }
+      - { series: 'etcd_server_is_learner{job="j", instance="witness"}', values: '0x90' }
+      - { series: 'kelson_server_leader_priority{job="j", instance="witness"}', values: '-1x90' }
+      - { series: 'kelson_archive_age_seconds{job="no-archive", instance="good"}', values: '0x90' }
+      - { series: 'etcd_server_is_learner{job="no-archive", instance="good"}', values: '0x90' }
+      - { series: 'kelson_server_leader_priority{job="no-archive", instance="good"}', values: '0x90' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="KelsonMemberWithoutArchive", instance="bad"}', value: 1 }]
   - interval: 1m
     input_series:
       - { series: 'kelson_backup_last_success_timestamp_seconds{instance="bad"}', values: '0x90' }

@@ -1,9 +1,12 @@
 # Kelson's alert rules. They need no others, and take one scrape job for one cluster. See docs/monitoring.md#alerts.
 #
 # To turn each runbook_url into a link, put the address of the manual before its path.
-# The rules remember a cluster for a day, so silence KelsonQuorumLost for a job that you retire or rename.
+# The rules remember a cluster for a day, so silence KelsonQuorumLost for a job that you retire, rename or relabel.
 # Shorten the 28 days of KelsonCertificateExpiresSoon if your certificates are issued for less than that.
 # No rule watches etcd_debugging_mvcc_slow_watcher_total, which stays above 0 while watchers do not keep up.
+#
+# Every `by` and `on` lists `cluster` and `namespace`. Alertmanager routes by those labels, and they tell apart jobs of
+# the same name. Descriptions look up the name of a member or a prefix, so that an alert also fires if that is unknown.
 groups:
   - name: kelson-availability
     # A metric with one of etcd's names is joined with `kelson_build_info`, so that these rules ignore etcd's members.
@@ -13,52 +16,57 @@ groups:
         # It is also down if no peer is connected to it, as when its pod is gone and has no target, or it is cut off.
         # The last clause keeps a member from being reported for both.
         expr: |
-          up == 0 and on (job) (up{job=~"etcd.*kelson.*"} or last_over_time(kelson_build_info[1d]))
+          up == 0 and on (cluster, namespace, job) (up{job=~"etcd.*kelson.*"} or last_over_time(kelson_build_info[1d]))
           or (
-            max by (job, server_id) (
-              label_replace(etcd_network_active_peers and on (job, instance) kelson_build_info, "server_id", "$1", "Remote", "(.*)")
+            max by (cluster, namespace, job, server_id) (
+              label_replace(etcd_network_active_peers and on (cluster, namespace, job, instance) kelson_build_info, "server_id", "$1", "Remote", "(.*)")
             ) == 0
-            unless on (job, server_id) (last_over_time(etcd_server_id[1d]) and on (job, instance) up == 0)
+            unless on (cluster, namespace, job, server_id) (last_over_time(etcd_server_id[1d]) and on (cluster, namespace, job, instance) up == 0)
           )
         for: 3m
         labels:
           severity: critical
         annotations:
-          summary: A member is down or cut off.
-          description: '{{ with $labels.instance }}{{ . }} cannot be scraped{{ else }}No peer reaches member {{ $labels.server_id }}{{ end }} in {{ $labels.job }}. Run `kelson doctor`, and start the member.'
+          summary: A member cannot be scraped, or no peer is connected to it.
+          description: >-
+            {{ with $labels.instance }}{{ . }} cannot be scraped{{ else }}No peer reaches member
+            {{ with printf "kelson_cluster_member_info{job=%q,member_id=%q}" $labels.job $labels.server_id | query }}{{ . | first | label "member_name" }} ({{ $labels.server_id }}){{ else }}{{ $labels.server_id }}{{ end }}{{ end }}
+            in {{ $labels.job }}. Run `kelson doctor`, and start the member.
           runbook_url: docs/recovery/member-down.md
       - alert: KelsonQuorumAtRisk
         # Only voters report this metric, and only about voters. There is one alert for each missing voter, so that
         # the restarts of several members do not add up.
         expr: |
-          max by (job, member_id) (
+          max by (cluster, namespace, job, member_id) (
             kelson_cluster_voter_reachable == 0
-            and on (job, instance)
-              sum by (job, instance) (kelson_cluster_voter_reachable)
-              == floor(count by (job, instance) (kelson_cluster_voter_reachable) / 2) + 1
+            and on (cluster, namespace, job, instance)
+              sum by (cluster, namespace, job, instance) (kelson_cluster_voter_reachable)
+              == floor(count by (cluster, namespace, job, instance) (kelson_cluster_voter_reachable) / 2) + 1
           )
         for: 3m
         labels:
           severity: warning
         annotations:
-          summary: One more failure would lose the quorum.
-          description: 'Voter {{ $labels.member_id }} of {{ $labels.job }} is unreachable. Bring it back before you restart or upgrade any other voter.'
+          summary: A voter is unreachable, and one more failure would lose the quorum.
+          description: >-
+            Voter {{ with printf "kelson_cluster_member_info{job=%q,member_id=%q}" $labels.job $labels.member_id | query }}{{ . | first | label "member_name" }} ({{ $labels.member_id }}){{ else }}{{ $labels.member_id }}{{ end }}
+            of {{ $labels.job }} is unreachable. Bring it back before you restart or upgrade any other voter.
           runbook_url: docs/recovery/member-down.md
       - alert: KelsonQuorumLost
         # The cluster is remembered for a day, so that this also fires when all of its targets are down or gone.
         expr: |
-          group by (job) (last_over_time(kelson_cluster_voter_reachable[1d]))
-          unless on (job) avg by (job, instance) (kelson_cluster_voter_reachable) > 0.5
-          unless on (job) etcd_server_has_leader == 1
+          group by (cluster, namespace, job) (last_over_time(kelson_cluster_voter_reachable[1d]))
+          unless on (cluster, namespace, job) avg by (cluster, namespace, job, instance) (kelson_cluster_voter_reachable) > 0.5
+          unless on (cluster, namespace, job) etcd_server_has_leader == 1
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: No voter that Prometheus can scrape reaches a quorum.
+          summary: No scraped member has a leader or reaches a quorum, or all targets are down or gone.
           description: '{{ $labels.job }} serves no writes, unless only the scrapes fail. Run `kelson doctor`, and try to start the members that are down before any recovery.'
           runbook_url: docs/recovery/lost-quorum.md
       - alert: KelsonNoLeader
-        expr: etcd_server_has_leader == 0 and on (job, instance) kelson_build_info
+        expr: etcd_server_has_leader == 0 and on (cluster, namespace, job, instance) kelson_build_info
         for: 1m
         labels:
           severity: critical
@@ -67,7 +75,7 @@ groups:
           description: '{{ $labels.instance }} serves no writes or linearizable reads. Start the members that are down, and check the peer ports between them.'
           runbook_url: docs/recovery.md#find-your-problem
       - alert: KelsonMemberUnableToServe
-        expr: kelson_server_unable_to_serve == 1 and on (job, instance) etcd_server_has_leader == 1
+        expr: kelson_server_unable_to_serve == 1 and on (cluster, namespace, job, instance) etcd_server_has_leader == 1
         for: 1m
         labels:
           severity: critical
@@ -77,27 +85,27 @@ groups:
           runbook_url: docs/applications.md#when-one-member-is-unhealthy
       - alert: KelsonFrequentElections
         # Restarts and `move-leader` are not counted. The reason of an election is known after a few seconds.
-        expr: max by (job) (kelson_server_recent_unplanned_elections) >= 4
+        expr: max by (cluster, namespace, job) (kelson_server_recent_unplanned_elections) >= 4
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: The leader keeps failing.
+          summary: There were 4 elections in 15 minutes that no operator caused.
           description: '{{ $labels.job }} has had {{ $value }} unplanned elections in 15 minutes. Check the disks, CPU limits and links of the former leaders, which `kelson status` lists.'
           runbook_url: docs/recovery.md#slow-requests-and-frequent-elections
       - alert: KelsonMemberRestarting
         expr: |
           changes(process_start_time_seconds[30m]) >= 4
-          and on (job, instance) last_over_time(kelson_build_info[30m])
+          and on (cluster, namespace, job, instance) last_over_time(kelson_build_info[30m])
         labels:
           severity: warning
         annotations:
-          summary: The member restarts repeatedly.
+          summary: The member has restarted 4 times in 30 minutes.
           description: '{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes. The last line of each run in its log gives the reason, unless it was killed for lack of memory.'
           runbook_url: docs/recovery/member-down.md
       - alert: KelsonNoSpaceAlarm
         # An alarm that --compact-near-quota clears within a minute needs no operator.
-        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"} and on (job, instance) kelson_build_info) > 0
+        expr: max by (cluster, namespace, job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"} and on (cluster, namespace, job, instance) kelson_build_info) > 0
         for: 1m
         labels:
           severity: critical
@@ -106,7 +114,7 @@ groups:
           description: '{{ $labels.job }} has filled its quota or its disks. Delete keys and then compact. `kelson doctor` names the largest prefix, or the full disk.'
           runbook_url: docs/recovery/quota.md
       - alert: KelsonCorruptAlarm
-        expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"} and on (job, instance) kelson_build_info) > 0
+        expr: max by (cluster, namespace, job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"} and on (cluster, namespace, job, instance) kelson_build_info) > 0
         labels:
           severity: critical
         annotations:
@@ -117,19 +125,19 @@ groups:
         # A call whose client has timed out ends as Canceled. A client's own mistakes, such as NotFound, do not count,
         # and neither do streams and locks, which end that way by design.
         expr: |
-          sum by (job, grpc_method) (
+          sum by (cluster, namespace, job, grpc_method) (
             rate(grpc_server_handled_total{grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease|Auth)",
               grpc_code=~"Canceled|DataLoss|DeadlineExceeded|Internal|ResourceExhausted|Unavailable|Unknown"}[2m])
           )
-          / sum by (job, grpc_method) (
+          / sum by (cluster, namespace, job, grpc_method) (
             rate(grpc_server_handled_total{grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease|Auth)"}[2m])
           ) > 0.05
-          and on (job) kelson_build_info
+          and on (cluster, namespace, job) kelson_build_info
         for: 3m
         labels:
           severity: critical
         annotations:
-          summary: More than 5% of the calls of one method fail.
+          summary: More than 5% of the calls of a KV, Lease or Auth method fail or time out, not counting a client's own mistakes.
           description: '{{ $value | humanizePercentage }} of the {{ $labels.grpc_method }} calls to {{ $labels.job }} fail or time out. Run `kelson doctor`, and look for a heavy client with `kelson status`.'
           runbook_url: docs/recovery.md#find-your-problem
   - name: kelson
@@ -148,24 +156,41 @@ groups:
           runbook_url: docs/backup.md#schedule-snapshots
       - alert: KelsonArchiveTooOld
         # One member that reaches the archive is enough. Members without --archive-url report 0.
-        expr: min by (job) (kelson_archive_age_seconds > 0) > 300
+        expr: min by (cluster, namespace, job) (kelson_archive_age_seconds > 0) > 300
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: The newest changes cannot be restored from the archive.
+          summary: The changes of the last 5 minutes cannot be restored from the archive.
           description: 'The archive of {{ $labels.job }} is {{ $value | humanizeDuration }} old. Search the logs for "cannot use the archive".'
           runbook_url: docs/reference/buckets.md#failures-and-gaps
       - alert: KelsonArchiveGap
-        expr: increase(kelson_archive_gaps_total[1h]) > 0
+        # A member ends the gap of a crash before its first scrape, and increase() ignores a counter's first value.
+        expr: |
+          increase(kelson_archive_gaps_total[1h]) > 0
+          or kelson_archive_gaps_total > 0 and on (cluster, namespace, job, instance) time() - process_start_time_seconds < 3600
         labels:
           severity: warning
         annotations:
           summary: Some recent times cannot be restored from the archive.
           description: '{{ $labels.instance }} has ended a gap with a new base. `kelson archive list` shows it.'
           runbook_url: docs/reference/buckets.md#failures-and-gaps
+      - alert: KelsonMemberWithoutArchive
+        # Only a member that can lead needs the archive, which excludes learners, replicas and witnesses.
+        expr: |
+          kelson_archive_age_seconds == 0
+          and on (cluster, namespace, job) kelson_archive_age_seconds > 0
+          and on (cluster, namespace, job, instance) etcd_server_is_learner == 0
+          and on (cluster, namespace, job, instance) kelson_server_leader_priority >= 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A member that can lead has no archive, although its peers have one.
+          description: '{{ $labels.instance }} cannot upload the changes when the others fail. Give it their --archive-url, as `kelson doctor` describes.'
+          runbook_url: docs/backup.md#turn-on-the-archive
       - alert: KelsonArchiveUpkeepFailing
-        expr: max by (job, task) (kelson_archive_upkeep_failing) > 0
+        expr: max by (cluster, namespace, job, task) (kelson_archive_upkeep_failing) > 0
         for: 15m
         labels:
           severity: warning
@@ -186,7 +211,7 @@ groups:
         # The quota counts the bytes in use, and not the size of the file.
         expr: |
           etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
-          and on (instance) kelson_cluster_feature_level
+          and on (cluster, namespace, job, instance) kelson_cluster_feature_level
         for: 10m
         labels:
           severity: warning
@@ -201,7 +226,10 @@ groups:
           severity: warning
         annotations:
           summary: A prefix takes 80% of its quota.
-          description: '{{ $labels.instance }} will refuse new keys below a prefix of rule {{ $labels.rule }} of --quota-prefix-bytes. Its status page names the prefix.'
+          description: >-
+            {{ $labels.instance }} will refuse new keys below
+            {{ with printf "kelson_prefix_quota_info{cluster=%q,job=%q,instance=%q,rule=%q}" $labels.cluster $labels.job $labels.instance $labels.rule | query }}{{ . | first | label "prefix" }}{{ else }}a prefix{{ end }}
+            (rule {{ $labels.rule }} of --quota-prefix-bytes). `kelson doctor` names the prefix that is nearly full.
           runbook_url: docs/recovery/quota.md#a-prefix-is-full
       - alert: KelsonPrefixQuotaExceeded
         expr: rate(kelson_prefix_quota_refusals_total[5m]) > 0
@@ -209,7 +237,10 @@ groups:
           severity: critical
         annotations:
           summary: A full prefix refuses new keys.
-          description: '{{ $labels.instance }} refuses writes by rule {{ $labels.rule }} of --quota-prefix-bytes. Its status page names the prefix.'
+          description: >-
+            {{ $labels.instance }} refuses new keys below
+            {{ with printf "kelson_prefix_quota_info{cluster=%q,job=%q,instance=%q,rule=%q}" $labels.cluster $labels.job $labels.instance $labels.rule | query }}{{ . | first | label "prefix" }}{{ else }}a prefix{{ end }}
+            (rule {{ $labels.rule }} of --quota-prefix-bytes). `kelson doctor` names the prefix that is full.
           runbook_url: docs/recovery/quota.md#a-prefix-is-full
       - alert: KelsonResponseMemoryExhausted
         expr: rate(kelson_response_memory_refused_total[5m]) > 0
@@ -230,7 +261,10 @@ groups:
           description: '{{ $labels.instance }} will close new connections on its {{ $labels.listener }} listener. Raise its file descriptor limit.'
           runbook_url: docs/reference/limits.md
       - alert: KelsonTLSHandshakesFailing
-        expr: rate(kelson_tls_rejected_connections_total{endpoint="peer"}[5m]) > 0
+        # The Prometheus operator gives each target a label `endpoint`, so Prometheus renames the metric's own.
+        expr: |
+          rate(kelson_tls_rejected_connections_total{endpoint="peer"}[5m]) > 0
+          or rate(kelson_tls_rejected_connections_total{exported_endpoint="peer"}[5m]) > 0
         for: 15m
         labels:
           severity: warning
@@ -239,7 +273,10 @@ groups:
           description: '{{ $labels.instance }} rejects a peer. Its log names the cause, such as an expired certificate.'
           runbook_url: docs/recovery.md#members-cannot-open-new-connections
       - alert: KelsonLogLinesDropped
-        expr: increase(kelson_log_dropped_lines_total[10m]) > 0
+        # The second condition is for lines that were dropped before the first scrape.
+        expr: |
+          increase(kelson_log_dropped_lines_total[10m]) > 0
+          or kelson_log_dropped_lines_total > 0 and on (cluster, namespace, job, instance) time() - process_start_time_seconds < 600
         for: 1m
         labels:
           severity: warning
@@ -250,7 +287,7 @@ groups:
       - alert: KelsonReplicaBehind
         # The second condition is for a cluster with few writes: the replica lacks an entry that is two minutes old.
         expr: |
-          max by (job, member_id) (
+          max by (cluster, namespace, job, member_id) (
             kelson_replica_lag_entries >= 1000
             or kelson_replica_lag_entries > ignoring (member_id) group_left delta(etcd_server_proposals_applied_total[2m])
           )
@@ -259,7 +296,9 @@ groups:
           severity: warning
         annotations:
           summary: A replica serves old data, and a failover to it would lose writes.
-          description: 'Learner {{ $labels.member_id }} of {{ $labels.job }} is {{ $value }} entries behind. Run `kelson doctor`, and check its link to the leader.'
+          description: >-
+            Learner {{ with printf "kelson_cluster_member_info{job=%q,member_id=%q}" $labels.job $labels.member_id | query }}{{ . | first | label "member_name" }} ({{ $labels.member_id }}){{ else }}{{ $labels.member_id }}{{ end }}
+            of {{ $labels.job }} is {{ $value }} entries behind. Run `kelson doctor`, and check its link to the leader.
           runbook_url: docs/sites.md#operating-a-replica
       - alert: KelsonMemberNotCaughtUp
         expr: kelson_cluster_joining_voters > 0
@@ -292,7 +331,7 @@ groups:
         # The median reveals a disk that delays every write.
         expr: |
           histogram_quantile(0.5, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) >= 0.1
-          and on (instance) kelson_cluster_feature_level
+          and on (cluster, namespace, job, instance) kelson_cluster_feature_level
         for: 5m
         labels:
           severity: warning
@@ -310,13 +349,12 @@ groups:
           description: '{{ $labels.instance }} cannot write its {{ $labels.part }}. Check the device and the kernel log, and replace the member if the disk does not recover.'
           runbook_url: docs/recovery/member-down.md#replace-the-member
       - alert: KelsonDiskNearlyFull
-        # Less than 10% of the disk is free, but the threshold is at least 256 MiB and at most 10 GiB.
         expr: kelson_disk_free_bytes < clamp(kelson_disk_size_bytes / 10, 256 * 2^20, 10 * 2^30)
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: The disk is nearly full.
+          summary: Less than 10% of the disk is free. The threshold is between 256 MiB and 10 GiB.
           description: '{{ $labels.instance }} has {{ $value | humanize1024 }}B free. Delete other files, compact, or enlarge the disk.'
           runbook_url: docs/recovery/quota.md#a-disk-is-full
       - alert: KelsonDiskFull
@@ -324,18 +362,21 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The disk has no space for another WAL segment.
+          summary: Less than 64 MiB is free, which is too little for another WAL segment.
           description: '{{ $labels.instance }} stops when a write fails. Delete other files, compact, or enlarge the disk.'
           runbook_url: docs/recovery/quota.md#a-disk-is-full
       - alert: KelsonOneWayLink
         # Both ends may report a link.
-        expr: max without (instance, pod) (kelson_network_one_way_link) > 0
+        expr: max by (cluster, namespace, job, From, To) (kelson_network_one_way_link) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: Two members can connect in only one direction.
-          description: 'Member {{ $labels.To }} cannot dial member {{ $labels.From }}. Check the peer URL and the certificate of the latter, and the firewall and DNS between them.'
+          description: >-
+            Member {{ with printf "kelson_cluster_member_info{job=%q,member_id=%q}" $labels.job $labels.To | query }}{{ . | first | label "member_name" }} ({{ $labels.To }}){{ else }}{{ $labels.To }}{{ end }}
+            cannot dial member {{ with printf "kelson_cluster_member_info{job=%q,member_id=%q}" $labels.job $labels.From | query }}{{ . | first | label "member_name" }} ({{ $labels.From }}){{ else }}{{ $labels.From }}{{ end }}.
+            Check the peer URL and the certificate of the latter, and the firewall and DNS between them.
           runbook_url: docs/recovery.md#members-cannot-open-new-connections
       - alert: KelsonCertificateExpiresSoon
         expr: kelson_tls_certificate_expiry_timestamp_seconds - time() < 28 * 86400

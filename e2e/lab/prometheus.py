@@ -11,6 +11,11 @@ from e2e.lab.members import free_port
 from e2e.lab.tools import program
 
 
+def operator_labels(namespace: str, pod: str) -> dict[str, str]:
+    """Returns the labels that the Prometheus operator gives to the target of a ServiceMonitor, and a `cluster` as a global view has it."""
+    return {"cluster": "prod", "namespace": namespace, "service": "members", "pod": pod, "container": "kelson", "endpoint": "metrics"}
+
+
 @contextlib.contextmanager
 def run_prometheus(configuration: Json, directory: Path) -> Iterator[Endpoint]:
     """Starts Prometheus with its files in `directory`, and kills it at the end of the block. It may not respond yet."""

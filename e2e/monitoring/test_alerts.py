@@ -22,7 +22,7 @@ import yaml
 from e2e.lab.gateway import CallError, Endpoint, Json, retry
 from e2e.lab.members import Identity, Member, free_port, loopback
 from e2e.lab.pages import page_text
-from e2e.lab.prometheus import run_prometheus
+from e2e.lab.prometheus import operator_labels, run_prometheus
 from e2e.lab.tools import ROOT, kelson, program
 from e2e.lab.waiting import eventually
 
@@ -40,7 +40,7 @@ FLAGS = ("--election-timeout=3000", "--heartbeat-interval=300", "--quota-backend
 
 def manual_job() -> Json:
     """Returns the scrape configuration that the manual shows."""
-    (block,) = re.findall(r"^```yaml\n(.*?)^```", page_text("monitoring.md"), re.MULTILINE | re.DOTALL)
+    block, _ = re.findall(r"^```yaml\n(.*?)^```", page_text("monitoring.md"), re.MULTILINE | re.DOTALL)
     (job,) = yaml.safe_load(block)["scrape_configs"]
     return job
 
@@ -55,7 +55,8 @@ def chart() -> tuple[Json, Json]:
     (endpoint,) = specs["ServiceMonitor"]["endpoints"]
     (relabeling,) = endpoint["relabelings"]
     assert relabeling["targetLabel"] == "job"
-    return {"job_name": relabeling["replacement"], "scrape_interval": endpoint["interval"]}, specs["PrometheusRule"]
+    job = {"job_name": relabeling["replacement"], "scrape_interval": endpoint["interval"], "namespace": "default"}
+    return job, specs["PrometheusRule"]
 
 
 class Site:
@@ -66,6 +67,8 @@ class Site:
     def __init__(self, name: str, job: Json, directory: Path, stack: contextlib.ExitStack, ending: threading.Event) -> None:
         self.job, self.directory, self.stack, self.ending = f"{job['job_name']}-{name}", directory / name, stack, ending
         self.directory.mkdir()
+        # The namespace of the pods, if the Prometheus operator labels the targets.
+        self.namespace: str = job.get("namespace", "")
         self.identities = [loopback(f"m{index}") for index in range(3)]
         self.members: list[Member] = []
         self.targets: dict[Member, str] = {}
@@ -84,8 +87,12 @@ class Site:
         return member
 
     def publish_targets(self) -> None:
+        groups = [
+            {"targets": [target], "labels": operator_labels(self.namespace, member.name) if self.namespace else {}}
+            for member, target in self.targets.items()
+        ]
         staged = self.directory / "targets.new"
-        staged.write_text(json.dumps([{"targets": list(self.targets.values())}]))
+        staged.write_text(json.dumps(groups))
         staged.replace(self.directory / "targets.json")
 
     def add_replica(self) -> Member:
@@ -126,7 +133,7 @@ class Site:
 
     def alerts(self, window: str = "") -> set[str]:
         """Returns the alerts that fire now, or have fired within `window`."""
-        series = f'ALERTS{{job="{self.job}", alertstate="firing"}}'
+        series = f'ALERTS{{job="{self.job}", namespace="{self.namespace}", alertstate="firing"}}'
         found = self.query(f"last_over_time({series}[{window}])" if window else series)
         return {one["metric"]["alertname"] for one in found} & AVAILABILITY
 

@@ -66,9 +66,10 @@ async fn a_full_prefix_refuses_new_keys_by_every_path_and_its_neighbors_notice_n
     assert_eq!(cluster[0].metric(r#"kelson_prefix_quota_refusals_total{rule="1"}"#).await, 7);
     let (_, metrics) = get(cluster.endpoint(0), "/metrics").await;
     assert!(
-        metrics.contains(r#"kelson_prefix_quota_used_ratio{rule="1"} 1.0"#) && !metrics.contains("/t/"),
+        metrics.contains(r#"kelson_prefix_quota_used_ratio{rule="1"} 1.0"#) && !metrics.contains("/t/a"),
         "{metrics}"
     );
+    assert_eq!(cluster[0].metric(r#"kelson_prefix_quota_info{rule="1",prefix="/t/*/"}"#).await, 1);
     assert_eq!(cluster.log(0).matches("prefix quota exceeded, refusing").count(), 1);
     let doctor = command(kelson()).args(["doctor", "--endpoints", cluster.endpoint(1)]).output().unwrap();
     let findings = String::from_utf8_lossy(&doctor.stdout);

@@ -2,6 +2,7 @@
 
 use kelson_raft::health::{DiskPart, Election, MemberHealth};
 use kelson_raft::node::Node;
+use kelson_shared::base::key_text::bounded;
 use kelson_shared::base::metrics_text::Text;
 use kelson_shared::status::elections::is_recent_failover;
 use kelson_shared::tls::Certificates;
@@ -24,8 +25,21 @@ pub(super) fn write(text: &mut Text, node: &Node) {
         u8::from(node.inability().is_some()),
     );
     space(text, node);
+    names(text, node);
     voters(text, node);
     elections(text, &node.elections());
+}
+
+/// Writes the name of each member that has published one, for the descriptions of alerts.
+fn names(text: &mut Text, node: &Node) {
+    let mut family =
+        text.gauges("kelson_cluster_member_info", "1 for each member's member_id and member_name.");
+    for member in node.members().iter().filter(|member| !member.name.is_empty()) {
+        family.sample(
+            &[("member_id", &format!("{:x}", member.id)), ("member_name", &bounded(&member.name))],
+            1,
+        );
+    }
 }
 
 /// Writes which voters this member reaches. A learner or a replica writes no series, because its links do not

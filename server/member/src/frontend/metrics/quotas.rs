@@ -6,8 +6,8 @@ use kelson_storage::store::StoreReader;
 use crate::api::services::near_quota::NearQuotaCompactions;
 use crate::api::services::prefix_quota::{PrefixQuotas, PrefixUsage};
 
-/// Writes the metrics. `/metrics` needs no credentials, so a rule is labeled with its number and never with a
-/// key.
+/// Writes the metrics. `/metrics` needs no credentials, so they show only the prefixes that the operator has
+/// written into the flag, and never one that a star matches, which a client has chosen.
 pub(super) fn write(
     text: &mut Text,
     near_quota: &NearQuotaCompactions,
@@ -23,6 +23,13 @@ pub(super) fn write(
     let rules = 0..quotas.map_or(0, |quotas| quotas.rules.all().len());
     let number = |rule: usize| (rule + 1).to_string();
 
+    let mut family = text.gauges(
+        "kelson_prefix_quota_info",
+        "1 for each rule of --quota-prefix-bytes, numbered from 1, with its prefix as the flag has it.",
+    );
+    for (rule, written) in quotas.iter().flat_map(|quotas| quotas.rules.all()).enumerate() {
+        family.sample(&[("rule", &number(rule)), ("prefix", &written.pattern())], 1);
+    }
     let mut family = text.gauges(
         "kelson_prefix_quota_used_ratio",
         "Used share of the limit in the fullest prefix of each rule of --quota-prefix-bytes.",

@@ -173,6 +173,14 @@ impl PrefixRule {
         })
     }
 
+    /// Returns the part before the `=`, as the flag takes it.
+    pub fn pattern(&self) -> String {
+        let [prefix, rest] = [&self.prefix, self.below_child.as_deref().unwrap_or_default()]
+            .map(|part| escape(part).replace('*', r"\x2a").replace(',', r"\x2c"));
+        let star = if self.is_literal() { "" } else { WILDCARD };
+        format!("{prefix}{star}{rest}")
+    }
+
     fn has_pattern_of(&self, other: &Self) -> bool {
         self.prefix == other.prefix
             && self.is_wildcard == other.is_wildcard
@@ -219,11 +227,8 @@ fn has_rule_inside(pattern: &str, has_unit: bool) -> bool {
 impl fmt::Display for PrefixRules {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |rule: &PrefixRule| {
-            let [prefix, rest] = [&rule.prefix, rule.below_child.as_deref().unwrap_or_default()]
-                .map(|part| escape(part).replace('*', r"\x2a").replace(',', r"\x2c"));
-            let star = if rule.is_literal() { "" } else { WILDCARD };
             let limit = rule.limit_bytes.map_or("-1".to_owned(), |bytes| bytes.to_string());
-            format!("{prefix}{star}{rest}={limit}")
+            format!("{}={limit}", rule.pattern())
         };
         formatter.write_str(&self.0.iter().map(text).collect::<Vec<_>>().join(","))
     }
