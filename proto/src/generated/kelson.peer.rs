@@ -627,6 +627,12 @@ pub struct HealthReport {
     /// If it leads, the followers that are so far behind that their space does not count.
     #[prost(fixed64, repeated, tag = "33")]
     pub lagging_followers: ::prost::alloc::vec::Vec<u64>,
+    /// The time since the election of `elected_in`.
+    #[prost(uint64, optional, tag = "40")]
+    pub elected_for: ::core::option::Option<u64>,
+    /// Where it serves HTTP, if not at its client URLs.
+    #[prost(string, optional, tag = "41")]
+    pub http_url: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// One process lifetime of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -90,6 +90,8 @@ fn health() -> Option<HealthReport> {
         space_pressure: Pressure::Full.into(),
         room_bytes: Some(31),
         lagging_followers: vec![33],
+        elected_for: None,
+        http_url: None,
     })
 }
 

@@ -1,6 +1,7 @@
 //! [`Elections`]: the newest leader changes that this member has seen, and why each happened.
 //!
-//! Only the winner knows why it campaigned. The others learn the reason from its next report.
+//! Only the winner knows why it campaigned. The others learn the reason from its next report, and also
+//! the time, because a member that was down or cut off hears of the leader long after the election.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,6 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use super::report::Report;
 
 /// Number of elections that are kept.
 const ELECTIONS_MAX: usize = 16;
@@ -83,8 +86,10 @@ impl fmt::Display for ElectionReason {
 /// One leader change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Election {
-    /// When this member learned of the new leader.
+    /// When it happened, or until the winner has reported that, when this member learned of it.
     pub at: Instant,
+    /// False if `at` is only when this member met its first leader, which may have led for months.
+    pub is_dated: bool,
     /// The new leader's term.
     pub term: u64,
     /// The new leader's id.
@@ -148,6 +153,7 @@ impl Elections {
         }
         state.seen.push_back(Election {
             at: Instant::now(),
+            is_dated: is_own || former.is_some(),
             term,
             leader,
             former_leader: former.map_or(0, |former| former.leader),
@@ -155,20 +161,28 @@ impl Elections {
         });
     }
 
-    /// Records the reason that `leader` has reported for its election in `term`.
-    pub(super) fn explain(&self, leader: u64, term: u64, reason: u32) {
+    /// Records the reason and the time that `leader` has reported for its newest election.
+    pub(super) fn explain(&self, leader: u64, report: &Report) {
         let mut state = self.state.lock();
         let mut seen = state.seen.iter_mut().rev();
-        if let Some(election) = seen.find(|seen| (seen.leader, seen.term) == (leader, term)) {
-            election.reason = ElectionReason::of(reason);
+        if let Some(election) = seen.find(|seen| (seen.leader, seen.term) == (leader, report.elected_in)) {
+            election.reason = ElectionReason::of(report.election_reason);
+            let age = report.elected_for.map(Duration::from_micros);
+            if let Some(at) = age.and_then(|age| Instant::now().checked_sub(age)) {
+                election.at = election.at.min(at);
+                election.is_dated = true;
+            }
         }
     }
 
-    /// Returns the term and the reason of the newest election that `member` has won, or zeros.
-    pub(super) fn newest_of(&self, member: u64) -> (u64, u32) {
+    /// Adds the newest election that `member` has won to its `report`.
+    pub(super) fn describe(&self, member: u64, report: &mut Report) {
         let state = self.state.lock();
-        let won = state.seen.iter().rev().find(|seen| seen.leader == member);
-        won.map_or((0, 0), |won| (won.term, won.reason as u32))
+        if let Some(won) = state.seen.iter().rev().find(|seen| seen.leader == member) {
+            report.elected_in = won.term;
+            report.election_reason = won.reason as u32;
+            report.elected_for = u64::try_from(won.at.elapsed().as_micros()).ok();
+        }
     }
 
     /// Records that an operator has asked this leader to keep the leadership.

@@ -62,6 +62,8 @@ pub struct MemberHealth {
     pub leader_priority: LeaderPriority,
     /// Whether it runs with `--replica`.
     pub has_replica_flag: bool,
+    /// Where it serves HTTP, if not at its client URLs.
+    pub http_url: Option<String>,
 }
 
 /// Whether a member takes part in Raft, and whether its state is beyond doubt.
@@ -116,6 +118,8 @@ pub(crate) struct Health {
     pub(crate) lagging_followers: Mutex<Vec<u64>>,
     links: Mutex<Links>,
     certificate_expiry: Mutex<Option<i64>>,
+    /// See [`MemberHealth::http_url`].
+    pub(crate) http_url: Mutex<Option<String>>,
     /// The term that this member leads without contact with a quorum.
     lost_quorum_in: Mutex<Option<u64>>,
     urgent: watch::Sender<Urgent>,
@@ -149,6 +153,7 @@ impl Health {
             lagging_followers: Mutex::default(),
             links: Mutex::new(Links::new(election_timeout)),
             certificate_expiry: Mutex::default(),
+            http_url: Mutex::default(),
             lost_quorum_in: Mutex::default(),
             urgent: watch::Sender::default(),
             is_giving_way: AtomicBool::new(false),
@@ -182,7 +187,7 @@ impl Health {
     /// Whether `peer` is a member, so that the table stays bounded. It also learns why that member was
     /// elected.
     fn accepts(&self, peer: u64, report: &Report) -> bool {
-        self.elections.explain(peer, report.elected_in, report.election_reason);
+        self.elections.explain(peer, report);
         (self.members)().get_node(&peer).is_some()
     }
 
@@ -231,7 +236,8 @@ impl Health {
     pub(crate) fn report(&self) -> Report {
         let (now, voters, admission) = (Instant::now(), self.voters(), (self.admission)());
         let mut report = report::of_disk(&self.disk.state(self.election_timeout, now));
-        (report.elected_in, report.election_reason) = self.elections.newest_of(self.id);
+        self.elections.describe(self.id, &mut report);
+        report.http_url = self.http_url.lock().clone();
         report.certificate_expiry = *self.certificate_expiry.lock();
         report.lost_quorum_in = *self.lost_quorum_in.lock();
         report.is_healthy = admission.is_admitted && reported_stall(&report).is_none();

@@ -9,6 +9,9 @@ use super::disk::DiskState;
 use super::{DiskPart, MemberHealth, OneWayLink, Stall};
 use crate::config::{LeaderPriority, MEMBERS_MAX};
 
+/// Longest URL that is kept of a received report, in bytes. A DNS name has at most 253.
+const URL_BYTES_MAX: usize = 512;
+
 /// Returns a report in which only the fields about the disk are set.
 pub(super) fn of_disk(disk: &DiskState) -> Report {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
@@ -41,6 +44,7 @@ pub(super) fn bounded(mut report: Report) -> Report {
         list.truncate(MEMBERS_MAX);
         list.shrink_to_fit();
     }
+    report.http_url = report.http_url.filter(|url| url.len() <= URL_BYTES_MAX);
     report
 }
 
@@ -73,5 +77,6 @@ pub(super) fn member_health(report: &Report, member: u64, round_trip: Option<Dur
         cannot_forward_to: report.cannot_forward_to.clone(),
         leader_priority: reported_priority(report),
         has_replica_flag: report.has_replica_flag,
+        http_url: report.http_url.clone(),
     }
 }

@@ -345,6 +345,11 @@ impl Node {
         self.inner.health.set_certificate_expiry(expiry);
     }
 
+    /// Sets where this member serves HTTP, if not at its client URLs, for [`Node::health`] on all members.
+    pub fn report_http_url(&self, url: Option<String>) {
+        *self.inner.health.http_url.lock() = url;
+    }
+
     /// Returns the last 16 leader changes that this member has seen since it started, oldest first.
     pub fn elections(&self) -> Vec<Election> {
         self.inner.health.elections.list()

@@ -52,8 +52,16 @@ const HEADERS: [(&str, &str); 5] = [
 /// Longest prefix that can be requested, in bytes. Each row of the response repeats it.
 const PREFIX_BYTES_MAX: usize = 1024;
 
+/// The program that sends the page. The page's advice on a failed request depends on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Server {
+    Member,
+    /// `kelson status --serve`.
+    Command,
+}
+
 /// Responds with the page's file at `path`.
-pub fn file(path: &str) -> Reply {
+pub fn file(path: &str, server: Server) -> Reply {
     if path == "/status/" {
         let mut redirect = with_header(Reply::default(), header::LOCATION, "../status");
         *redirect.status_mut() = StatusCode::TEMPORARY_REDIRECT;
@@ -62,8 +70,9 @@ pub fn file(path: &str) -> Reply {
     let Some(&(_, kind, text)) = FILES.iter().find(|(known, ..)| *known == path) else {
         return not_found();
     };
+    let server = if server == Server::Command { "command" } else { "member" };
     let content = match path {
-        "/status" => Bytes::from(text.replace("{MANUAL_URL}", MANUAL_URL)),
+        "/status" => Bytes::from(text.replace("{MANUAL_URL}", MANUAL_URL).replace("{SERVER}", server)),
         _ => Bytes::from(text),
     };
     reply(StatusCode::OK, HeaderValue::from_static(kind), content)

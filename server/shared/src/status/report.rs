@@ -1,11 +1,10 @@
 //! The JSON documents of the status page, which `kelson status` reads too.
 //!
-//! `/status/json?prefix=PREFIX` returns a `Report`, or status 400 for a malformed prefix. With `dial=true`
-//! the member first makes test dials, and concurrent requests share one round of them. What is unknown or
-//! switched off is `null`. A response with a status other than 200 is a `Failure`.
+//! `docs/reference/report.md` is generated from the comments of these structs, so they are written for users.
+//! That page also has the requests.
 //!
-//! Every text that a client can choose is escaped by [`crate::base::key_text`]. Times are Unix milliseconds,
-//! and ids are hexadecimal strings, because JavaScript's numbers cannot hold them.
+//! Every text that a client can choose is escaped by [`crate::base::key_text`]. Ids are hexadecimal strings,
+//! because JavaScript's numbers cannot hold them.
 //!
 //! The commands of adjacent releases read each other's reports. So no field may be removed, and a new field
 //! needs a default for one release.
@@ -96,8 +95,9 @@ pub struct Report {
     pub keys: Breakdown,
     /// An estimate of the last minute's puts and deletes, through any member.
     pub writes: Breakdown,
-    /// An estimate of this member's successful Range and RangeStream calls of the last minute, by the bytes
-    /// of their responses. A range counts for the prefix that all of its keys share.
+    /// An estimate of this member's successful reads of the last minute, by their share of the calls or of
+    /// the bytes. A range counts for the prefix that all of its keys share, and a transaction for one of its
+    /// ranges, chosen at random.
     #[serde(default)]
     pub reads: Breakdown,
     /// The time that `writes` and `reads` cover.
@@ -166,7 +166,7 @@ pub struct Problem {
     pub text: String,
     /// The parts of `text`.
     pub parts: ProblemParts,
-    /// A stable label, such as `slow_disk`.
+    /// The name of the problem, such as `slow_disk`.
     pub kind: String,
     /// The member at fault, if the problem is not the whole cluster's.
     pub member_id: Option<String>,
@@ -238,6 +238,9 @@ pub struct Member {
     pub report_age_seconds: Option<u64>,
     /// Up to 4 of its client URLs.
     pub client_urls: Vec<String>,
+    /// Where it serves the status page, if it has `--listen-client-http-urls`.
+    #[serde(default)]
+    pub http_url: Option<String>,
     /// Up to 4 of its peer URLs.
     pub peer_urls: Vec<String>,
     /// The median of its last 9 WAL fsyncs, which does not change without writes. Like the other figures of
@@ -321,10 +324,10 @@ pub struct FailedDial {
     pub error: String,
 }
 
-/// An election that the reporting member has seen.
+/// An election that the reporting member has seen, or the last one before it started.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Election {
-    /// When the reporting member learned of the new leader.
+    /// When it happened.
     pub time_ms: u64,
     /// The new leader's term.
     pub term: u64,
@@ -333,9 +336,10 @@ pub struct Election {
     /// The last leader that the reporting member had seen.
     pub former_leader_id: Option<String>,
     /// Why the winner campaigned: `startup` (it had seen no leader), `connection_lost` (as when the leader's
-    /// process dies), `leader_silent`, `requested` (by an operator), `shutdown` or `removal` (of the leader),
-    /// `disk_stalled` or `disk_slow` (the leader's), `partial_partition` (the winner had more links),
-    /// `priority`, or `unknown` (the winner failed before it reported one).
+    /// process dies), `leader_silent` (for an election timeout), `requested` (by an operator), `shutdown` or
+    /// `removal` (of the leader), `disk_stalled` or `disk_slow` (the leader's), `partial_partition` (the
+    /// winner had more links), `priority` (the winner's was higher), or `unknown` (the winner failed before
+    /// it reported one).
     pub reason: String,
     /// The reason as a phrase.
     pub text: String,
@@ -520,9 +524,9 @@ pub struct Snapshot {
 pub struct Point {
     /// When the interval ended.
     pub time_ms: u64,
-    /// The rate of Range and RangeStream calls.
+    /// The rate of Range and RangeStream calls, and of read-only transactions.
     pub reads: f64,
-    /// The rate of Put, DeleteRange and Txn calls.
+    /// The rate of Put and DeleteRange calls, and of other transactions.
     pub writes: f64,
     /// The rate of all other calls.
     pub others: f64,
@@ -662,7 +666,8 @@ pub struct SlowRequest {
     pub error: Option<String>,
 }
 
-/// The body of a login. It has no `Debug`, so that the password cannot reach a log.
+/// The body of a login.
+// It has no `Debug`, so that the password cannot reach a log.
 #[derive(Deserialize, Serialize)]
 pub struct Login {
     /// The user.
@@ -671,10 +676,11 @@ pub struct Login {
     pub password: String,
 }
 
-/// The response to a login. It has no `Debug`, so that the token cannot reach a log.
+/// The response to a login.
+// It has no `Debug`, so that the token cannot reach a log.
 #[derive(Deserialize, Serialize)]
 pub struct Session {
-    /// The value for the header `Authorization`; `None` while auth is disabled.
+    /// The value for the header `token` or `Authorization`; `None` while auth is disabled.
     pub token: Option<String>,
 }
 

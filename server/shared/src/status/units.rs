@@ -1,5 +1,10 @@
 //! Sizes and durations as text, for the list of problems and for `kelson status`.
 
+/// Returns the share of `part` in `whole`, which is 0 if both are.
+pub fn share(part: u64, whole: u64) -> f64 {
+    part as f64 / whole.max(1) as f64
+}
+
 /// Formats the share of `part` in `whole`, with one decimal.
 pub fn percent(part: u64, whole: u64) -> String {
     format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64)

@@ -33,7 +33,7 @@ async fn assert_agreement(browser: &mut Browser, ports: Ports, kind: &str, sever
         assert!(shown[0].to_lowercase().starts_with(severity) && shown[2].ends_with(link), "{printed}");
     }
     let banners = "[...document.querySelectorAll('#health .banner')].map((banner) => banner.innerText)";
-    let (severity, advice) = (json!(severity), json!(format!("{remedy} See {link}")));
+    let (severity, advice) = (json!(severity), json!(format!("{remedy} See {link}").replace('`', "")));
     browser
         .wait_until(&format!(
             "{banners}.some((it) => it.toLowerCase().startsWith({severity}) && it.endsWith({advice}))"

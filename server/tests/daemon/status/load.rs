@@ -1,6 +1,6 @@
 //! Who loads the cluster: the heaviest clients, and the prefixes that are read most.
 
-use kelson_launcher::client::{between, single, with_metadata};
+use kelson_launcher::client::{between, request_op, single, with_metadata};
 use kelson_launcher::watching::{Watching, on_key};
 
 use super::browser::Browser;
@@ -150,4 +150,51 @@ async fn the_page_shows_the_prefixes_that_are_read_most() {
         .await;
         browser.close().await;
     }
+}
+
+#[tokio::test]
+async fn a_read_only_transaction_counts_as_a_read_of_its_ranges() {
+    use pb::request_op::Request::{RequestPut, RequestRange};
+    let member = Member::start(&[]).await;
+    let client = Client::from(member.channel.clone());
+    let has_rate = |report: &Value, of: &str| {
+        report["requests"].as_array().unwrap().iter().any(|point| point[of].as_f64() > Some(0.0))
+    };
+    for _ in 0..20 {
+        client.run(vec![RequestRange(between("/a/", "/a0")), RequestRange(single("/b/k"))]).await.unwrap();
+    }
+    let found =
+        report_when(member.ports, "all reads", |it| it["reads"]["count"] == 20 && has_rate(it, "reads"))
+            .await;
+    let names = column(&found["reads"]["rows"], "name");
+    assert!(names == json!(["/a/", "/b/"]) || names == json!(["/b/", "/a/"]), "{names}");
+    assert!(!has_rate(&found, "writes"), "{found}");
+
+    let writing = pb::TxnRequest {
+        success: vec![request_op(RequestRange(single("/c/k")))],
+        failure: vec![request_op(RequestPut(kelson_launcher::client::put("/c/k", "")))],
+        ..Default::default()
+    };
+    client.txn(writing).await.unwrap();
+    let found = report_when(member.ports, "the write", |it| has_rate(it, "writes")).await;
+    assert!(!found["reads"].to_string().contains("/c/"), "{found}");
+}
+
+#[tokio::test]
+async fn a_hot_key_is_named_beside_more_long_lists_than_the_table_has_rows() {
+    let member = Member::start(&[]).await;
+    let client = Client::from(member.channel.clone());
+    for number in 0..12 {
+        let key = format!("/list-{number}/k");
+        put(&member.channel, key.as_bytes(), vec![0; 50_000]).await;
+        client.get(&key).await;
+    }
+    for _ in 0..100 {
+        client.get("/hot/k").await;
+    }
+    let found = report_when(member.ports, "all reads", |it| it["reads"]["count"] == 112).await;
+    assert_eq!(found["reads"]["rows"][0]["name"], "/hot/");
+    let printed = member.command(&[]).await.stdout;
+    let mut table = printed.lines().skip_while(|line| !line.contains("READS/S"));
+    assert!(table.nth(1).unwrap().ends_with("/hot/"), "{printed}");
 }

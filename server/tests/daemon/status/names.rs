@@ -72,6 +72,29 @@ async fn the_page_and_its_login_work_behind_nginx_or_name_the_flag() {
 }
 
 #[tokio::test]
+async fn the_login_works_behind_basic_auth_and_a_refusal_by_the_proxy_is_named() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let member = Member::start(&[]).await;
+    enable_auth(&member.channel).await;
+    let users = member.scratch.path().join("users");
+    std::fs::write(&users, "ops:{PLAIN}other\n").unwrap();
+    let basic = format!("auth_basic proxy; auth_basic_user_file {};", users.display());
+    let Some(proxy) = Proxy::start(&member, &basic).await else {
+        return;
+    };
+    browser.open(&proxy.url.replace("//", "//ops:other@")).await;
+    log_in(&mut browser, "root", PASSWORD).await;
+    browser.wait_for("#members", "leader").await;
+
+    let refusing = Proxy::start(&member, "location /status/json { return 401; }").await.unwrap();
+    browser.open(&refusing.url).await;
+    browser.wait_for("#notice", "A proxy in front of the member asks for a login").await;
+    browser.close().await;
+}
+
+#[tokio::test]
 async fn node_is_served_under_any_name() {
     const PROGRAM: &str = r#"
         import dns from "node:dns";

@@ -16,7 +16,7 @@ use crate::daemon::pki::use_https;
 async fn shows_wait(browser: &mut Browser, reason: Reason) {
     let [name, _, remedy] = reason.texts();
     browser.wait_for("#notice", &format!("does not serve yet ({name}): ")).await;
-    browser.wait_for("#notice .remedy", remedy).await;
+    browser.wait_for("#notice .remedy", &remedy.replace('`', "")).await;
     browser.wait_for("#notice .remedy", "docs/reference/problems.md").await;
     browser.assert_not_healthy().await;
 }
@@ -33,6 +33,8 @@ async fn the_page_of_a_stopped_member_says_what_to_do_and_leads_to_the_others() 
     cluster.daemons[0].signal(libc::SIGKILL);
     browser.wait_for("#notice", "does not respond").await;
     browser.wait_for("#notice .remedy", "read the end of its log").await;
+    browser.wait_for("#notice .remedy code", "kelson doctor").await;
+    assert_eq!(browser.evaluate("document.body.innerText.includes('`')").await, false);
     browser.wait_for("#health", "The data is").await;
     browser.assert_not_healthy().await;
     browser.screenshot("stopped").await;
@@ -43,6 +45,46 @@ async fn the_page_of_a_stopped_member_says_what_to_do_and_leads_to_the_others() 
     browser.wait_for("#identity h1", "m1").await;
     browser.wait_for("#health", "Member m0 is unreachable").await;
     browser.close().await;
+}
+
+#[tokio::test]
+async fn the_links_to_the_others_lead_to_their_http_listeners() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let [ports, http] = [(); 2].map(|()| [(); 3].map(|()| Ports::free()));
+    let cluster = Cluster::start_with(ports, ports.map(|ports| ports.peer), |at, flags| {
+        flags.push(format!("--listen-client-http-urls=http://127.0.0.1:{}", http[at].client));
+    })
+    .await;
+    report_when(http[0], "all URLs", |it| (0..3).all(|at| it["members"][at]["http_url"].is_string())).await;
+    browser.open(&page_url(http[0])).await;
+    browser.wait_until_healthy().await;
+    cluster.daemons[0].signal(libc::SIGKILL);
+    browser.wait_for("#notice .others", "m2").await;
+    let links = "[...document.querySelectorAll('.others a')].map((link) => link.href)";
+    assert_eq!(browser.evaluate(links).await, json!([page_url(http[1]), page_url(http[2])]));
+    browser.close().await;
+}
+
+#[tokio::test]
+async fn a_restarted_follower_shows_the_time_of_the_election_and_not_that_of_its_start() {
+    let (ports, flags) = ([(); 3].map(|()| Ports::free()), std::cell::RefCell::new(Vec::new()));
+    let keep_flags = |_, own: &mut Vec<String>| flags.borrow_mut().push(own.clone());
+    let mut cluster = Cluster::start_with(ports, ports.map(|ports| ports.peer), keep_flags).await;
+    let (leader, before) = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    cluster.daemons[follower].signal(libc::SIGKILL);
+    cluster.daemons[follower].end().await;
+    let killed_ms = report(ports[leader], "").await["time_ms"].as_u64();
+    cluster.daemons[follower] = Daemon::start(&flags.take()[follower], &[]);
+    cluster.daemons[follower].line(READY).await;
+    report_when(ports[follower], "the time of the election", |it| {
+        let elected_ms = it["elections"][0]["time_ms"].as_u64();
+        // A busy machine can cause another election.
+        elected_ms.is_some() && elected_ms <= killed_ms || it["term"] != before["term"]
+    })
+    .await;
 }
 
 #[tokio::test]

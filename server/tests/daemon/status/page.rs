@@ -166,6 +166,49 @@ async fn the_focus_stays_in_the_list_when_a_prefix_is_opened_by_keyboard() {
 }
 
 #[tokio::test]
+async fn a_focused_link_keeps_its_target_when_the_rows_change() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let member = Member::start(&[]).await;
+    put(&member.channel, b"/a/k", vec![0; 1000]).await;
+    put(&member.channel, b"/b/k", vec![0; 500]).await;
+    browser.open(&page_url(member.ports)).await;
+    browser.wait_for("#keys a", "/a/").await;
+    browser.evaluate("document.querySelector('#keys a').focus()").await;
+    put(&member.channel, b"/b/k", vec![0; 2000]).await;
+    browser.wait_for("#keys a", "/b/").await;
+    assert_eq!(browser.evaluate("document.activeElement.textContent").await, "/a/");
+    Client::from(member.channel.clone()).delete("/a/k").await;
+    browser.wait_for("#keys h2", "1 key,").await;
+    assert_eq!(browser.evaluate("document.activeElement.id").await, "keys");
+    browser.close().await;
+}
+
+#[tokio::test]
+async fn an_opened_prefix_is_shown_from_its_top_and_an_update_keeps_the_position() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let member = Member::start(&[]).await;
+    for number in 0..25 {
+        put(&member.channel, format!("/large-{number}/k").as_bytes(), vec![0; 5000]).await;
+        member.put(format!("/small/{number}")).await;
+    }
+    browser.open(&page_url(member.ports)).await;
+    browser.wait_for("#keys h2", "50 keys").await;
+    let position = "document.querySelector('#keys .scroll').scrollTop";
+    browser.evaluate(&format!("{position} = 10000")).await;
+    member.put("/small/more").await;
+    browser.wait_for("#keys h2", "51 keys").await;
+    assert!(browser.evaluate(position).await.as_f64() > Some(0.0));
+    click_link(&mut browser, "#keys", "/small/").await;
+    browser.wait_for("#keys h2", "26 keys").await;
+    assert_eq!(browser.evaluate(position).await, 0);
+    browser.close().await;
+}
+
+#[tokio::test]
 async fn the_name_of_a_client_is_readable_and_stays_within_its_card() {
     let Some(mut browser) = Browser::start().await else {
         return;

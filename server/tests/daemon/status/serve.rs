@@ -4,9 +4,55 @@ use std::process::Stdio;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::process::Child;
 
+use super::browser::Browser;
 use super::*;
 use crate::daemon::process::command;
+
+/// Starts `kelson status --serve`, and returns it with the URL that it prints.
+async fn serve(flags: &[&str]) -> (Child, String) {
+    let arguments: Vec<_> = ["status", "--serve"].iter().chain(flags).map(|&word| word.to_owned()).collect();
+    let mut process = command(&arguments).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(process.stdout.as_mut().unwrap()).lines();
+    let line = lines.next_line().await.unwrap().expect("a URL");
+    let url = line[line.find("http://").expect(&line)..].to_owned();
+    (process, url)
+}
+
+#[tokio::test]
+async fn the_served_page_passes_a_frozen_member_and_blames_none_for_the_end_of_the_command() {
+    let Some(mut browser) = Browser::start().await else {
+        return;
+    };
+    let cluster = Cluster::start().await;
+    cluster.leader().await;
+    let endpoints = cluster.ports.map(|ports| format!("127.0.0.1:{}", ports.client)).join(",");
+    let (mut process, url) = serve(&["--endpoints", &endpoints]).await;
+    browser.open(&url).await;
+    browser.wait_for("#identity h1", "m0").await;
+    cluster.daemons[0].signal(libc::SIGSTOP);
+    browser.wait_for("#identity h1", "m1").await;
+    browser.wait_until("document.getElementById('notice').hidden").await;
+    cluster.daemons[0].signal(libc::SIGCONT);
+    browser.wait_for("#identity h1", "m0").await;
+
+    // The links to the members are left out if their ports need a certificate.
+    let mut report = report(cluster.ports[0], "").await;
+    for (requires_certificate, links) in [(false, 2), (true, 0)] {
+        report["listeners"][0]["requires_certificate"] = requires_certificate.into();
+        let notice = format!("page.notice({{ status: 502, body: {{ error: 'down' }} }}, {report})");
+        let count = format!(
+            "import('{url}/verdict.js').then((page) => {notice}.querySelectorAll('.others a').length)"
+        );
+        assert_eq!(browser.evaluate(&count).await, links);
+    }
+
+    process.kill().await.unwrap();
+    browser.wait_for("#notice", "kelson status --serve does not respond").await;
+    browser.wait_for("#notice .remedy", "Run that command again").await;
+    browser.close().await;
+}
 
 #[tokio::test]
 async fn the_page_is_served_with_the_commands_credentials_only_to_its_own_url() {
@@ -17,11 +63,8 @@ async fn the_page_is_served_with_the_commands_credentials_only_to_its_own_url() 
     assert_eq!(member.command(&["--serve", "--user=root:wrong"]).await.code, Some(1));
 
     let endpoint = format!("--endpoints=127.0.0.1:{}", member.ports.client);
-    let arguments = ["status", "--serve", &endpoint, &format!("--user=root:{PASSWORD}")].map(str::to_owned);
-    let mut proxy = command(&arguments).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(proxy.stdout.take().unwrap()).lines();
-    let line = lines.next_line().await.unwrap().expect("a URL");
-    let (_, url) = line.split_once("http://127.0.0.1:").expect(&line);
+    let (_process, url) = serve(&[&endpoint, &format!("--user=root:{PASSWORD}")]).await;
+    let url = url.strip_prefix("http://127.0.0.1:").expect(&url);
     let (port, page) = url.split_at(url.find('/').unwrap());
     let port = port.parse().unwrap();
 

@@ -44,6 +44,16 @@ pub enum NoReport {
     Failed(String),
 }
 
+impl NoReport {
+    /// Describes this failure of the endpoint `url`, with the remedy if the member does not serve yet.
+    pub(super) fn at(&self, url: &Url) -> String {
+        match self {
+            Self::Waits(wait) => format!("{url}: {self} ({}). {}", wait.reason, wait.explain().1),
+            _ => format!("{url}: {self}"),
+        }
+    }
+}
+
 /// Fetches reports with one set of credentials.
 pub struct Reports {
     dialer: Dialer,
@@ -67,19 +77,14 @@ impl Reports {
         &self.dialer.access.endpoints
     }
 
-    /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint,
-    /// and the remedy if it does not serve yet.
+    /// Returns the report of the first endpoint that serves one. The error has the cause for each endpoint.
     pub(super) async fn first(&self, prefix: &str) -> anyhow::Result<Bytes> {
         let mut failures = Vec::new();
         for url in self.endpoints() {
-            let cause = match self.of(url, prefix).await {
+            match self.of(url, prefix).await {
                 Ok(report) => return Ok(report),
-                Err(cause) => cause,
-            };
-            failures.push(match &cause {
-                NoReport::Waits(wait) => format!("{url}: {cause} ({}). {}", wait.reason, wait.explain().1),
-                _ => format!("{url}: {cause}"),
-            });
+                Err(cause) => failures.push(cause.at(url)),
+            }
         }
         bail!(failures.join("; "))
     }

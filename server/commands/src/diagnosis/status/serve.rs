@@ -9,15 +9,20 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use http::{Method, Request, StatusCode, header};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kelson_shared::base::query::Query;
 use kelson_shared::base::reply::{Reply, not_found};
-use kelson_shared::status::page::{REPORT_PATH, failure, file, json, parse_prefix, protect};
+use kelson_shared::status::page::{REPORT_PATH, Server, failure, file, json, parse_prefix, protect};
+use kelson_shared::status::report::Report;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::{Reports, parse};
 use crate::common::output::{CommandError, print};
@@ -31,6 +36,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Time for which an endpoint may stay silent before the next one is asked too.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+/// Time after which a request for the report fails. The page waits for 10 s, and then blames this command.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(8);
+
 struct Site {
     reports: Reports,
     secret: String,
@@ -39,7 +50,7 @@ struct Site {
 /// Serves the page on `port` of 127.0.0.1 until the process ends. It fails if no endpoint serves a report at
 /// first.
 pub(super) async fn serve(reports: Reports, port: u16) -> Result<(), CommandError> {
-    parse(&reports.first("").await?)?;
+    fetch_report(&reports, "").await?;
     let cannot_listen = |error| format!("cannot listen on 127.0.0.1:{port}: {error}");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(cannot_listen)?;
     let address = listener.local_addr().map_err(cannot_listen)?;
@@ -52,8 +63,31 @@ pub(super) async fn serve(reports: Reports, port: u16) -> Result<(), CommandErro
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((stream, _)) => { connections.spawn(site.clone().serve(stream)); }
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(_) => sleep(ACCEPT_PAUSE).await,
             },
+        }
+    }
+}
+
+/// Returns the first report that arrives. The endpoints are asked in their order, each as soon as the one
+/// before it has failed or has used up its [`HEAD_START`], so that a frozen member cannot hold up the page.
+async fn fetch_report(reports: &Reports, prefix: &str) -> anyhow::Result<Report> {
+    let deadline = Instant::now() + REPORT_TIMEOUT;
+    let mut endpoints = reports.endpoints().iter();
+    let mut requests = FuturesUnordered::new();
+    let mut failures = Vec::new();
+    loop {
+        if let Some(url) = endpoints.next() {
+            requests.push(async move { (url, timeout_at(deadline, reports.of(url, prefix)).await) });
+        }
+        tokio::select! {
+            response = requests.next() => match response {
+                Some((_, Ok(Ok(json)))) => return parse(&json),
+                Some((url, Ok(Err(cause)))) => failures.push(cause.at(url)),
+                Some((url, Err(_))) => failures.push(format!("{url}: no response within {REPORT_TIMEOUT:?}")),
+                None => bail!(failures.join("; ")),
+            },
+            () = sleep(HEAD_START) => {}
         }
     }
 }
@@ -89,12 +123,12 @@ impl Site {
                 if let Err(error) = parse_prefix(query.first("prefix")) {
                     return failure(StatusCode::BAD_REQUEST, &error);
                 }
-                match self.reports.first(query.first("prefix")).await.and_then(|json| parse(&json)) {
+                match fetch_report(&self.reports, query.first("prefix")).await {
                     Ok(report) => json(StatusCode::OK, &report),
                     Err(cause) => failure(StatusCode::BAD_GATEWAY, &format!("{cause:#}")),
                 }
             }
-            (&Method::GET, _) => file(path),
+            (&Method::GET, _) => file(path, Server::Command),
             _ => failure(StatusCode::METHOD_NOT_ALLOWED, "method not allowed"),
         }
     }

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use kelson_shared::base::key_text::printable;
 use kelson_shared::base::manual::advice_lines;
-use kelson_shared::status::report::{Breakdown, Member, Point, Report};
-use kelson_shared::status::units::{bytes, micros, percent, seconds};
+use kelson_shared::status::report::{Breakdown, Member, Point, Report, Row};
+use kelson_shared::status::units::{bytes, micros, percent, seconds, share};
 
 use super::load::Load;
 
@@ -197,7 +197,15 @@ fn reads(report: &Report, loads: &[Load]) -> Rows {
     let mut all: Vec<_> = (loads.iter())
         .flat_map(|load| load.reads.rows.iter().map(move |row| (load, load.reads_seconds.max(1), row)))
         .collect();
-    all.sort_by_key(|(_, seconds, row)| Reverse(row.bytes / seconds));
+    // As on the page, a row ranks by its share of the calls or of the bytes, whichever is larger.
+    let total = |of: fn(&Breakdown) -> u64| -> f64 {
+        loads.iter().map(|load| share(of(&load.reads), load.reads_seconds)).sum::<f64>().max(f64::EPSILON)
+    };
+    let [all_calls, all_bytes] = [total(|reads| reads.count), total(|reads| reads.bytes)];
+    let weight = |&(_, seconds, row): &(&Load, u64, &Row)| {
+        f64::max(share(row.count, seconds) / all_calls, share(row.bytes, seconds) / all_bytes)
+    };
+    all.sort_by(|one, other| weight(other).total_cmp(&weight(one)));
     let mut rows = vec![row!["READS/S", "BYTES/S", "MEMBER", "PREFIX OR KEY"]];
     rows.extend(all.into_iter().take(HEAVIEST_SHOWN).map(|(load, seconds, row)| {
         row![

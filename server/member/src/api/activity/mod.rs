@@ -41,9 +41,9 @@ pub(crate) struct Activity {
 
 /// The calls that ended between two calls of [`Activity::take_counts`].
 pub(crate) struct Counts {
-    /// Range and RangeStream.
+    /// Range, RangeStream and read-only transactions.
     pub reads: Distribution,
-    /// Put, DeleteRange and Txn.
+    /// Put, DeleteRange and the other transactions.
     pub writes: Distribution,
     /// All other calls. A stream counts once, when it is opened.
     pub others: u64,
@@ -140,8 +140,9 @@ impl Activity {
         *self.snapshot.lock()
     }
 
-    fn count(&self, rpc: &str, took: Duration, has_failed: bool) {
+    fn count(&self, rpc: &str, is_read_txn: bool, took: Duration, has_failed: bool) {
         match rpc {
+            _ if is_read_txn => self.reads.observe(took),
             "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/Txn" | "/etcdserverpb.KV/DeleteRange" => {
                 self.writes.observe(took);
             }

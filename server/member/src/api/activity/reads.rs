@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use bytes::Bytes;
-use kelson_proto::etcdserverpb::RangeRequest;
+use kelson_proto::etcdserverpb::request_op::Request;
+use kelson_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -70,13 +71,40 @@ impl Reads {
     /// Records that `bytes` were sent in response to the encoded Range `request`. `calls` is 0 for a later
     /// part of a response.
     pub(super) fn offer(&self, request: &Bytes, calls: u64, bytes: u64) {
+        self.offer_range(calls, bytes, || {
+            RangeRequest::decode(request.clone()).ok().map(|range| (range.key, range.range_end))
+        });
+    }
+
+    /// Records that `bytes` were sent in response to the encoded read-only transaction `request`. It counts
+    /// for one of its ranges, chosen at random, or for one of its comparisons if it has no range.
+    pub(super) fn offer_txn(&self, request: &Bytes, bytes: u64) {
+        self.offer_range(1, bytes, || {
+            let txn = TxnRequest::decode(request.clone()).ok()?;
+            let ranges = txn.success.into_iter().chain(txn.failure).filter_map(|op| match op.request? {
+                Request::RequestRange(range) => Some((range.key, range.range_end)),
+                _ => None,
+            });
+            let mut ranges: Vec<_> = ranges.collect();
+            if ranges.is_empty() {
+                ranges.extend(txn.compare.into_iter().map(|compare| (compare.key, compare.range_end)));
+            }
+            // The high bits decide the rank, so the middle ones choose the range.
+            let random = (self.offered.load(Relaxed).wrapping_mul(SPREAD) >> 16) as u16;
+            let chosen = usize::from(random).checked_rem(ranges.len())?;
+            Some(ranges.swap_remove(chosen))
+        });
+    }
+
+    /// `range` returns the key and the range end. It is called only if the read is sampled.
+    fn offer_range(&self, calls: u64, bytes: u64, range: impl FnOnce() -> Option<(Bytes, Bytes)>) {
         let number = self.offered.fetch_add(1, Relaxed).wrapping_add(1);
         let bonus = (bytes / BONUS_BYTES).bit_width();
         let rank = number.wrapping_mul(SPREAD).leading_zeros() + bonus;
         if rank >= self.level.load(Relaxed)
-            && let Ok(request) = RangeRequest::decode(request.clone())
+            && let Some((key, range_end)) = range()
         {
-            let read = KeySample::new(shared_prefix(&request.key, &request.range_end), calls, bytes);
+            let read = KeySample::new(shared_prefix(&key, &range_end), calls, bytes);
             self.keep(Kept { read, rank, bonus });
         }
     }

@@ -26,6 +26,8 @@ pub(crate) struct CallTimer {
     /// The encoded request. It shares the decoded request's buffer, and is decoded again only if the call is
     /// slow.
     pub request: Option<Bytes>,
+    /// Whether it is a transaction that only reads.
+    pub is_read_txn: bool,
     /// The size of the response message if it is known, or the error.
     pub outcome: Result<Option<usize>, ClientError>,
 }
@@ -46,6 +48,7 @@ impl CallTimer {
             peer,
             user: None,
             request: None,
+            is_read_txn: false,
             outcome: Err(ClientError::ContextCanceled),
         }
     }
@@ -93,7 +96,12 @@ impl CallTimer {
 impl Drop for CallTimer {
     fn drop(&mut self) {
         let took = self.began.elapsed();
-        self.activity.count(self.rpc, took, self.outcome.is_err());
+        self.activity.count(self.rpc, self.is_read_txn, took, self.outcome.is_err());
+        if self.is_read_txn
+            && let (Some(request), Ok(bytes)) = (&self.request, &self.outcome)
+        {
+            self.activity.read_keys.offer_txn(request, bytes.unwrap_or(0) as u64);
+        }
         if took > self.expected {
             self.report(took);
         }

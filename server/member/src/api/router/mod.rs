@@ -273,6 +273,7 @@ async fn dispatch(path: &str, mut call: Call<'_>) -> Answer {
         }
         "/etcdserverpb.KV/Txn" => {
             let request = admit_txn(&mut call).await?;
+            call.timer.is_read_txn = !kv::is_write(&request);
             if call.treatment != Treatment::Unchanged && kv::is_write(&request) {
                 call.context.hold_write().await?;
             }

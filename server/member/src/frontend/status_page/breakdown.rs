@@ -1,13 +1,32 @@
 //! Chooses the rows of a table by prefix.
 
-use std::cmp::Reverse;
-
 use kelson_shared::base::key_text::{escape, readable};
 use kelson_shared::status::report::{Breakdown, Row};
+use kelson_shared::status::units::share;
 use kelson_storage::mvcc::index::prefixes::Usage;
 
 /// Most rows that are replaced by their children. Each costs one more listing.
 const EXPANSIONS_MAX: usize = 2;
+
+/// What makes a row heavy.
+#[derive(Clone, Copy)]
+pub(super) enum Weight {
+    Bytes,
+    Count,
+    /// Whichever of the two has the larger share, so that neither a few long lists nor one hot key can hide.
+    Either,
+}
+
+impl Weight {
+    /// Returns the share of `row` in `total`.
+    fn of(self, row: &Usage, total: &Usage) -> f64 {
+        match self {
+            Self::Bytes => share(row.bytes, total.bytes),
+            Self::Count => share(row.count, total.count),
+            Self::Either => Self::Bytes.of(row, total).max(Self::Count.of(row, total)),
+        }
+    }
+}
 
 /// Returns the `rows_max` heaviest parts of `prefix`. `list` returns the usage of a prefix and of its
 /// children.
@@ -17,28 +36,28 @@ const EXPANSIONS_MAX: usize = 2;
 pub(super) fn breakdown(
     prefix: &[u8],
     rows_max: usize,
-    weight: fn(&Usage) -> u64,
+    weight: Weight,
     list: impl Fn(&[u8]) -> (Usage, Vec<Usage>),
 ) -> Breakdown {
-    let weight = |usage: &Usage| u128::from(weight(usage));
+    let (total, rows) = list(prefix);
+    let weight = |row: &Usage| weight.of(row, &total);
     let heaviest = |mut rows: Vec<Usage>| {
-        rows.sort_by_key(|row| Reverse(weight(row)));
+        rows.sort_by(|one, other| weight(other).total_cmp(&weight(one)));
         rows.truncate(rows_max);
         rows
     };
-    let (total, rows) = list(prefix);
     let mut rows = heaviest(rows);
     for _ in 0..EXPANSIONS_MAX {
-        let is_dominant = |row: &&Usage| row.is_prefix && weight(row) * 100 >= weight(&total) * 90;
-        let Some(top) = rows.first().filter(is_dominant) else {
+        let mut dominant = rows.iter().enumerate().filter(|(_, row)| row.is_prefix && weight(row) >= 0.9);
+        let expansion = dominant.find_map(|(at, row)| {
+            let children = heaviest(list(&row.name).1);
+            let is_covered = children.iter().map(weight).sum::<f64>() >= 0.75 * weight(row);
+            (is_covered && children.first()?.is_prefix).then_some((at, children))
+        });
+        let Some((at, children)) = expansion else {
             break;
         };
-        let children = heaviest(list(&top.name).1);
-        let is_covered = children.iter().map(weight).sum::<u128>() * 100 >= weight(top) * 75;
-        if !is_covered || !children.first().is_some_and(|child| child.is_prefix) {
-            break;
-        }
-        rows.splice(..1, children);
+        rows.splice(at..=at, children);
         rows = heaviest(rows);
     }
     let row = |usage: &Usage| Row {

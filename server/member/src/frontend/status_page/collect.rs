@@ -23,7 +23,7 @@ use kelson_shared::tls::clients::{Client, Usage};
 use kelson_shared::tls::{Certificates, Expiry};
 use kelson_storage::command::AlarmKind;
 
-use super::breakdown::breakdown;
+use super::breakdown::{Weight, breakdown};
 use super::history::History;
 use super::{problems, quorum, restart, samples};
 use crate::api::activity::SlowRequest;
@@ -84,7 +84,7 @@ pub(super) async fn report(
     let (view, size) = (reader.view(), reader.size());
     let storage = context.node.storage_status();
     let sample = history.keys();
-    let keys_below = |prefix| breakdown(prefix, KEY_ROWS_MAX, |row| row.bytes, |prefix| view.usage(prefix));
+    let keys_below = |prefix| breakdown(prefix, KEY_ROWS_MAX, Weight::Bytes, |prefix| view.usage(prefix));
     let keys = keys_below(prefix);
     let largest_prefix = match prefix {
         [] => keys.rows.first().cloned(),
@@ -116,7 +116,7 @@ pub(super) async fn report(
         problems: Vec::new(),
         members,
         one_way_links: one_way_links(&context.node),
-        elections: context.node.elections().iter().rev().map(election).collect(),
+        elections: context.node.elections().iter().rev().filter_map(election).collect(),
         certificates: certificates.expiries().iter().map(certificate).collect(),
         client_certificates: client_certificates(certificates),
         listeners: settings.listeners.clone(),
@@ -138,18 +138,12 @@ pub(super) async fn report(
         requests: history.points(),
         keys_hidden: false,
         keys,
-        writes: breakdown(
-            prefix,
-            SAMPLED_ROWS_MAX,
-            |row| row.count,
-            |prefix| samples::usage(&sample.writes, prefix),
-        ),
-        reads: breakdown(
-            prefix,
-            SAMPLED_ROWS_MAX,
-            |row| row.bytes,
-            |prefix| samples::usage(&sample.reads, prefix),
-        ),
+        writes: breakdown(prefix, SAMPLED_ROWS_MAX, Weight::Count, |prefix| {
+            samples::usage(&sample.writes, prefix)
+        }),
+        reads: breakdown(prefix, SAMPLED_ROWS_MAX, Weight::Either, |prefix| {
+            samples::usage(&sample.reads, prefix)
+        }),
         writes_seconds: sample.length.as_secs(),
         watchers: report::Watchers {
             total: watchers.watchers,
@@ -181,6 +175,20 @@ pub(super) async fn report(
     }
     problems::sort(&mut report.problems);
     report
+}
+
+/// Returns where others find the page of a member with these `--listen-client-http-urls`, which etcd's API
+/// has no way to advertise. A wildcard address stands for the host of the `advertised` client URL.
+pub(super) fn http_url(listening: &[Url], advertised: &[Url]) -> Option<String> {
+    let address = |url: &Url| url.host().parse::<IpAddr>().ok();
+    let is_loopback =
+        |url: &&Url| url.host() == "localhost" || address(url).is_some_and(|it| it.is_loopback());
+    let url = listening.iter().filter(|url| url.is_tcp()).min_by_key(is_loopback)?;
+    if !address(url).is_some_and(|it| it.is_unspecified()) {
+        return Some(url.to_string());
+    }
+    let (host, _) = advertised.iter().find(|url| url.is_tcp())?.authority().rsplit_once(':')?;
+    Some(format!("{}://{host}:{}", url.scheme().name(), url.port()))
 }
 
 /// Returns the listeners through which keys can be read or changed.
@@ -256,6 +264,7 @@ fn add_health(member: &mut report::Member, health: &MemberHealth) {
     member.leader_priority = priority.unwrap_or(0);
     // A restored member has no client URL until it has published one, so its own report decides.
     member.is_witness &= priority.is_err();
+    member.http_url = health.http_url.as_ref().map(bounded);
     member.fsync_us = health.fsync.map(micros);
     member.stall = health.stall.as_ref().map(|stall| report::Stall {
         part: if stall.part == DiskPart::Wal { "wal" } else { "database" }.to_owned(),
@@ -280,15 +289,16 @@ fn one_way_links(node: &Node) -> Vec<report::Link> {
     links.into_iter().take(MEMBERS_MAX).map(link).collect()
 }
 
-fn election(election: &Election) -> report::Election {
-    report::Election {
+/// Leaves out an election whose time is unknown, which would otherwise seem to be that of the member's start.
+fn election(election: &Election) -> Option<report::Election> {
+    election.is_dated.then(|| report::Election {
         time_ms: millis(wall_time().saturating_sub(election.at.elapsed())),
         term: election.term,
         leader_id: format!("{:x}", election.leader),
         former_leader_id: (election.former_leader != 0).then(|| format!("{:x}", election.former_leader)),
         reason: election.reason.name().to_owned(),
         text: election.reason.to_string(),
-    }
+    })
 }
 
 fn certificate(expiry: &Expiry) -> report::Certificate {
@@ -420,5 +430,23 @@ fn slow_request(request: SlowRequest) -> report::SlowRequest {
         request_bytes: request.request_bytes.map(|bytes| bytes as u64),
         response_bytes: request.response_bytes.map(|bytes| bytes as u64),
         error: request.error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_http_url_is_one_that_other_hosts_can_reach() {
+        let urls = |list| Url::parse_list(list).unwrap();
+        for (listening, advertised, expected) in [
+            ("http://127.0.0.1:1,https://10.0.0.1:2", "http://m1:3", Some("https://10.0.0.1:2")),
+            ("http://0.0.0.0:1", "https://m1:3", Some("http://m1:1")),
+            ("http://[::]:1", "http://[fd00::1]:3", Some("http://[fd00::1]:1")),
+            ("unix://socket:1", "http://m1:3", None),
+        ] {
+            assert_eq!(http_url(&urls(listening), &urls(advertised)).as_deref(), expected);
+        }
     }
 }

@@ -6,9 +6,9 @@
 //! | `restart.rs` | test dials and flawed certificates, which show whether a restart would work |
 //! | `history.rs`, `samples.rs` | the task that samples request counters, and the keys that are written and read |
 //!
-//! With auth, the report needs the root role, by a token in `Authorization` or by the common name of the
-//! client's certificate, and each request for it adds a line to the audit log. These paths are never served
-//! on `--listen-metrics-urls`.
+//! With auth, the report needs the root role, by a token in the header `token` or `Authorization`, or by the
+//! common name of the client's certificate, and each request for it adds a line to the audit log. These paths
+//! are never served on `--listen-metrics-urls`.
 
 mod breakdown;
 mod collect;
@@ -32,7 +32,7 @@ use kelson_shared::base::reply::{Reply, not_found};
 use kelson_shared::config::Config;
 use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_shared::status::page::{
-    LOGIN_PATH, REPORT_PATH, failure, file, json, parse_prefix, protect, with_header,
+    LOGIN_PATH, REPORT_PATH, Server, failure, file, json, parse_prefix, protect, with_header,
 };
 use kelson_shared::status::report::{Login, Session};
 use kelson_shared::status::wait::Wait;
@@ -56,7 +56,7 @@ pub(crate) fn owns(path: &str) -> bool {
 pub fn answer_waiting(method: &Method, path: &str, wait: Wait) -> Reply {
     protect(refuse_route(method, path).unwrap_or_else(|| match path {
         REPORT_PATH | LOGIN_PATH => json(StatusCode::SERVICE_UNAVAILABLE, &wait.explained()),
-        _ => file(path),
+        _ => file(path, Server::Member),
     }))
 }
 
@@ -94,6 +94,8 @@ impl StatusPage {
         certificates: Certificates,
         settings: &Config,
     ) -> (Self, impl Future<Output = ()> + use<>) {
+        let http_url = collect::http_url(&settings.listen.client_http, &settings.advertise_client_urls);
+        router.context().node.report_http_url(http_url);
         let history = Arc::new(History::new());
         let sampling = history.clone().sample(router.context().clone());
         let page = Self {
@@ -118,7 +120,7 @@ impl StatusPage {
             (Some(refusal), _) => refusal,
             (None, REPORT_PATH) => self.report(&request, serves_keys).await,
             (None, LOGIN_PATH) => self.log_in(&request, body).await,
-            (None, _) => file(path),
+            (None, _) => file(path, Server::Member),
         };
         protect(response)
     }

@@ -38,17 +38,21 @@ async function refresh() {
   const response = await api.fetchReport(prefix.selected());
   if (own !== generation) return;
   clearTimeout(timer);
-  if (response.status === 403) return showLogin("This user does not have the root role.");
-  if (response.status === 401) return showLogin(api.hasToken() ? "The session has ended. Log in again." : "");
+  if (response.isJson && response.status === 403) return showLogin("This user does not have the root role.");
+  if (response.isJson && response.status === 401) {
+    return showLogin(api.hasToken() ? "The session has ended. Log in again." : "");
+  }
   if (prefix.fallBack(response, report?.keys.prefix ?? "")) return refresh();
+  const shownPrefix = report?.keys.prefix;
   failure = response.status === 200 ? null : response;
   if (failure === null) [report, receivedMs] = [response.body, Date.now()];
   if (!isPaused && !document.hidden) timer = setTimeout(refresh, POLL_MS);
   keepingFocus(showReport);
+  if (shownPrefix !== undefined && shownPrefix !== report.keys.prefix) prefix.scrollToTop();
 }
 
 function showOverdue() {
-  failure ??= api.NO_RESPONSE;
+  failure ??= api.OVERDUE;
   showVerdict();
 }
 
@@ -109,10 +113,10 @@ byId("login").addEventListener("submit", async (event) => {
   const pending = api.logIn(user.value, password.value);
   password.value = "";
   byId("login-error").textContent = "";
-  const { status, body } = await pending;
+  const { status, isJson, body } = await pending;
   // If the member waits, the next report says why, and the form returns once the member serves.
   if (status === 200 || body.reason) refresh();
-  else byId("login-error").textContent = status === 401 ? "Wrong user or password." : sentence(body.error);
+  else byId("login-error").textContent = isJson && status === 401 ? "Wrong user or password." : sentence(body.error);
 });
 
 byId("logout").addEventListener("click", () => showLogin(""));

@@ -31,14 +31,19 @@ export function update(parent, ...children) {
 }
 
 /**
- * Runs `change`. If that removes the focused element from a list, which is marked by `tabindex="-1"`, the focus goes to
- * the list's first link or to the list itself, and not back to the top of the page.
+ * Runs `change`, and keeps the focus on a link with the same target, because `update` reuses a row's elements for
+ * whichever row takes its place. If no such link is left in the list, which is marked by `tabindex="-1"`, the focus goes
+ * to the list itself, or to its first link if the user has just followed the old one.
  */
 export function keepingFocus(change) {
   const focused = document.activeElement;
+  const target = focused?.href;
   const list = focused?.closest("[tabindex='-1']");
   change();
-  if (list && !focused.isConnected) (list.querySelector("a") ?? list).focus({ preventScroll: true });
+  if (!list || (focused.isConnected && focused.href === target)) return;
+  const links = [...list.querySelectorAll("a")];
+  const successor = target === location.href ? links[0] : links.find((link) => link.href === target);
+  (successor ?? list).focus({ preventScroll: true });
 }
 
 function patchChildren(parent, model) {

@@ -36,6 +36,12 @@ export function render() {
   update(byId("prefix-error"), sentence(refusal.error), " ", back);
 }
 
+/** Shows the top of each list, where the largest rows of a newly opened prefix are. */
+export function scrollToTop() {
+  for (const list of document.querySelectorAll(".prefixes .scroll")) list.scrollTop = 0;
+  byId("crumbs").scrollIntoView({ block: "nearest" });
+}
+
 /** Calls `listener` whenever the user selects a prefix. */
 export function onSelect(listener) {
   window.addEventListener("hashchange", () => {

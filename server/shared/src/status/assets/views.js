@@ -173,16 +173,17 @@ export function crumbs({ keys: { prefix } }) {
   return [crumb("All keys", 0), segments.map((segment, at) => [muted("›"), crumb(code(segment), at + 1)])];
 }
 
-/** Returns a table by prefix, with a bar for each row's share of `field`. */
-function breakdown(data, field, tone, columns) {
+/** Returns a table by prefix, with a bar for each row's largest share of one of `fields`. */
+function breakdown(data, fields, tone, columns) {
   const other = { count: data.other_count, bytes: data.other_bytes };
   const name = (row) => {
     if (row === other) return muted("All others");
     const text = row.name === "" ? "All keys" : code(row.name.slice(data.prefix.length) || row.name);
     return row.is_prefix && row.name !== data.prefix ? html("a", { href: fragmentOf(row.name) }, text) : text;
   };
-  const label = (row) => [name(row), bar(row === other ? "neutral" : tone, row[field], data[field])];
-  const rows = other[field] > 0 ? [...data.rows, other] : data.rows;
+  const share = (row) => Math.max(...fields.map((field) => row[field] / (data[field] || 1)));
+  const label = (row) => [name(row), bar(row === other ? "neutral" : tone, share(row), 1)];
+  const rows = share(other) > 0 ? [...data.rows, other] : data.rows;
   return html("div", { class: "scroll" }, table("", rows, [["Prefix or key", "wide", label], ...columns]));
 }
 
@@ -194,7 +195,7 @@ export function keys({ keys: data, keys_hidden: isHidden }) {
     heading("Size by prefix", `${plural(data.count, "key")}, ${bytes(data.bytes)} without history`),
     data.count === 0
       ? empty("No keys here.")
-      : breakdown(data, "bytes", "good", [
+      : breakdown(data, ["bytes"], "good", [
           ["Keys", "number", (row) => count(row.count)],
           ["Size", "number", (row) => bytes(row.bytes)],
         ]),
@@ -213,7 +214,7 @@ export function writes({ writes: data, writes_seconds: span, keys_hidden: isHidd
     heading("Written most", `whole cluster, sampled over ${seconds(span)}`),
     data.count === 0
       ? empty("No writes here in that time.")
-      : breakdown(data, "count", "writes", rateColumns("Writes/s", span)),
+      : breakdown(data, ["count"], "writes", rateColumns("Writes/s", span)),
   ];
 }
 
@@ -223,7 +224,7 @@ export function reads({ reads: data, writes_seconds: span, keys_hidden: isHidden
     heading("Read most", `this member, sampled over ${seconds(span)}`),
     data.rows.length === 0
       ? empty("No reads here in that time.")
-      : breakdown(data, "bytes", "reads", rateColumns("Reads/s", span)),
+      : breakdown(data, ["bytes", "count"], "reads", rateColumns("Reads/s", span)),
   ];
 }
 
