@@ -1,4 +1,4 @@
-//! Holds the thresholds of the alert rules to those of the code.
+//! Generates the page on alerts from the rules, and holds their thresholds to those of the code.
 
 use kelson_shared::status::problem_kind::{
     ARCHIVE_SECONDS, BACKUP_INTERVALS, EXPIRY_DAYS, FULL_DISK_MIB, LAG_ENTRIES, QUOTA_PERCENT, SLOW_FSYNC_MS,
@@ -6,6 +6,8 @@ use kelson_shared::status::problem_kind::{
 };
 use kelson_storage::disk::DiskSpace;
 use kelson_storage::feature_level::FeatureLevel;
+
+use super::{assert_page, link};
 
 const RULES: &str = include_str!("../../../deploy/prometheus/kelson.rules.yaml");
 
@@ -23,12 +25,39 @@ fn rules() -> impl Iterator<Item = Rule> {
 }
 
 impl Rule {
+    /// Returns the value of the line with `key`.
+    fn value(&self, key: &str) -> Option<&'static str> {
+        self.text.lines().find_map(|line| line.trim_start().strip_prefix(key)?.strip_prefix(": "))
+    }
+
     /// Returns the expression, with one space after each of its words.
     fn expression(&self) -> String {
         let (_, rest) = self.text.split_once(" expr:").unwrap();
         let words = rest.split_whitespace().take_while(|word| !["for:", "labels:"].contains(word));
         words.flat_map(|word| [word, " "]).collect()
     }
+}
+
+#[test]
+fn the_page_is_current() {
+    let rows = rules().map(|rule| {
+        let [page, severity, summary] =
+            ["runbook_url", "severity", "summary"].map(|key| rule.value(key).expect(key));
+        let delay = rule.value("for").unwrap_or("0m");
+        format!("| {} | {severity} | {delay} | {summary} |\n", link(rule.name, page))
+    });
+    let text = format!(
+        "# Alerts
+
+These are the rules of `deploy/prometheus/kelson.rules.yaml`. Each alert keeps the labels `cluster`, `namespace` and
+`job` of its targets, in which the members of one cluster must agree. Replicas and learners never count toward the quorum.
+
+| alert | severity | after | condition |
+|---|---|---|---|
+{}",
+        rows.collect::<String>()
+    );
+    assert_page("alerts", &text);
 }
 
 #[test]

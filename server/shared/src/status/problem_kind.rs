@@ -62,8 +62,8 @@ struct Row {
     remedy: &'static str,
 }
 
-/// Declares [`ProblemKind`] from one row per kind. Each threshold becomes a constant of this module, which the
-/// check uses and the meaning quotes.
+/// Declares [`ProblemKind`] from one row per kind. Each threshold becomes a constant of this module, which
+/// the check uses and the meaning quotes.
 macro_rules! problem_kinds {
     ($(
         $kind:ident: $name:literal, $finder:ident, $level:ident, $link:expr,

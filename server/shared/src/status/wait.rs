@@ -9,10 +9,10 @@ use crate::base::reply::{Reply, reply};
 /// The page of the manual that lists the reasons.
 pub const LINK: &str = "docs/reference/problems.md";
 
-/// Declares [`Reason`], with the name, the meaning and the remedy of each.
+/// Declares [`Reason`], with the name, the meaning and the remedy of each, and any details for the manual.
 macro_rules! reasons {
-    ($($variant:ident $name:literal $meaning:literal $remedy:literal,)*) => {
-        /// What a member waits for. `docs/reference/problems.md` lists the names.
+    ($($variant:ident $name:literal $meaning:literal $remedy:literal $($details:literal)?,)*) => {
+        /// What a member waits for. `docs/reference/problems.md` is generated from this list.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Reason {
             $(#[doc = $meaning] $variant,)*
@@ -28,30 +28,45 @@ macro_rules! reasons {
                     $(Self::$variant => [$name, $meaning, $remedy],)*
                 }
             }
+
+            /// Returns the Markdown that the manual adds to the meaning, which may be empty.
+            pub fn details(self) -> &'static str {
+                match self {
+                    $(Self::$variant => concat!($($details)?),)*
+                }
+            }
         }
     };
 }
 
 reasons! {
-    Starting "starting" "it is starting" "Wait; its log shows the progress.",
+    Starting "starting" "it is starting" "Wait; its log shows the progress."
+        "It reads its encryption keys, queries its peers or opens its data.",
     Adopting "adopting" "it is adopting etcd's data, which needs every voter"
-        "Start Kelson on all members. Its log names those that are missing.",
+        "Start Kelson on all members. Its log names those that are missing."
+        "See [the migration](../migration.md).",
     PeerRunsEtcd "peer_runs_etcd" "it has no data, and a peer still has etcd's"
         "Start it on etcd's data directory. For a new cluster, stop that peer and empty its data directory.",
     NoPeer "no_peer" "it has no data, and too few peers respond" "Start the other members.",
     LostData "lost_data" "it has no data, and its archive or its backups have its cluster's"
         "Mount its data volume, start the members that have the data, or restore a backup. For a new, empty cluster, \
-         change --initial-cluster-token.",
+         change --initial-cluster-token."
+        "See [bootstrapping](../by-hand.md#bootstrap-a-cluster).",
     NotAMember "not_a_member" "it has no data, and the cluster does not list it"
         "Run `kelson member add`, or correct --initial-advertise-peer-urls.",
     NoQuorum "no_quorum" "it needs a quorum"
-        "Start the other members. If half or more have lost their data, start a survivor with --force-new-cluster.",
-    NothingToForce "nothing_to_force" "it has no data to force a cluster from" "Remove --force-new-cluster.",
-    Joining "joining" "the cluster has not accepted it yet" "Wait; its log shows why.",
+        "Start the other members. If half or more have lost their data, start a survivor with --force-new-cluster."
+        "The quorum has to admit it, or to elect a leader.",
+    NothingToForce "nothing_to_force" "it has no data to force a cluster from" "Remove --force-new-cluster."
+        "It runs with `--force-new-cluster`.",
+    Joining "joining" "the cluster has not accepted it yet" "Wait; its log shows why."
+        "It has asked to be added or replaced.",
     Removed "removed" "it was removed, and adds itself again once a quorum runs and --self-add-rejoin-delay is over"
-        "Wait, or stop it if it is to stay out.",
+        "Wait, or stop it if it is to stay out."
+        "See [self-healing](../by-hand.md#self-healing).",
     OldCopy "old_copy" "its data directory looks restored from a copy"
-        "Start it on its own directory. To continue from copies on all members, restart all with --restored=TOKEN.",
+        "Start it on its own directory. To continue from copies on all members, restart all with --restored=TOKEN."
+        "See [disk snapshots](../by-hand.md#restore-from-disk-snapshots).",
     CatchingUp "catching_up" "it is catching up with the leader" "Wait; its log shows the progress.",
 }
 
@@ -148,20 +163,5 @@ impl Wait {
     pub fn reply(&self) -> Reply {
         let body = serde_json::to_string(self).expect("texts are JSON") + "\n";
         reply(StatusCode::SERVICE_UNAVAILABLE, HeaderValue::from_static("application/json"), body)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_manual_lists_every_reason() {
-        let manual =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/problems.md"))
-                .unwrap();
-        for [name, ..] in Reason::ALL.iter().map(|reason| reason.texts()) {
-            assert!(manual.contains(&format!("| `{name}` |")), "{name}");
-        }
     }
 }

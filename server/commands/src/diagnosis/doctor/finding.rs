@@ -1,5 +1,6 @@
 //! [`Diagnosis`]: the findings of `kelson doctor`, as text and as JSON. `-w json` prints one object, to which
-//! later releases can add fields and checks.
+//! later releases can add fields and checks. `docs/reference/report.md` is generated from the comments of
+//! these structs.
 
 use std::fmt::Write;
 
@@ -15,9 +16,9 @@ use serde::Serialize;
 pub(super) struct Finding {
     /// `fault` or `advice`.
     pub severity: Severity,
-    /// A stable label.
+    /// The name of the problem.
     pub check: String,
-    /// The member at fault, if it is not the whole cluster.
+    /// The member at fault, unless it is the whole cluster or a link.
     pub member_id: Option<String>,
     /// What is wrong.
     pub text: String,
@@ -45,7 +46,7 @@ impl Finding {
     }
 }
 
-/// The result of all checks.
+/// What `kelson doctor -w json` prints.
 #[derive(Serialize)]
 pub(super) struct Diagnosis {
     /// The members that have responded.
@@ -58,6 +59,7 @@ pub(super) struct Diagnosis {
     findings: Vec<Finding>,
 }
 
+/// A member that has responded.
 #[derive(Serialize)]
 struct Checked {
     id: String,
@@ -65,6 +67,7 @@ struct Checked {
     version: String,
 }
 
+/// A member with a special role.
 #[derive(Serialize)]
 struct Role {
     name: String,

@@ -17,7 +17,8 @@ use super::members::{MEMBERS_MAX, Missing, fetch, fetch_from_member, ids};
 /// `--command-timeout`, because the report that has already arrived waits for it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What loads one member.
+/// The clients and reads of one member. `kelson status -w json` adds one to `loads` for each member that
+/// serves clients.
 #[derive(Default, Serialize)]
 pub(super) struct Load {
     pub member_id: String,
