@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn every_route_of_the_status_page_has_a_row_and_its_data_needs_root() {
-        let routes = routes_in(include_str!("../../frontend/status_page/mod.rs"));
+        let routes = routes_in(include_str!("../../../../shared/src/status/page.rs"));
         let rows = POLICY.iter().filter(|(path, _)| path.starts_with("/status"));
         assert_eq!(routes, rows.map(|(path, _)| *path).collect());
         assert_eq!(row("/status/json"), Some(("/status/json", Root)));
