@@ -1,12 +1,10 @@
-//! What depends on no other part of the server: sockets, threads and descriptors, keys and secrets, the
-//! versions, the wall clock, the kinds of problem and their remedies, and the differences between operating
-//! systems.
+//! Utilities that depend on no other part of the server: sockets, threads and descriptors, keys and secrets,
+//! the versions, the wall clock, and the differences between operating systems.
 
 pub mod blocking;
 pub mod calendar;
 pub mod clock;
 pub mod descriptors;
-pub mod dial_cause;
 pub mod encryption;
 pub mod envelope;
 pub mod escape;

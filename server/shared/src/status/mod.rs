@@ -1,5 +1,6 @@
 //! What a member says about itself and its cluster, and the page that shows it.
 
+pub mod dial_cause;
 pub mod elections;
 pub mod page;
 pub mod problem;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use kelson_shared::base::dial_cause::TOO_OLD_REMEDY;
 use kelson_shared::base::version::{KELSON_VERSION, is_too_old};
+use kelson_shared::status::dial_cause::TOO_OLD_REMEDY;
 use kelson_shared::status::problem_kind::{
     BACKUP_HOURS, DISTANT_ROUND_TRIP_MS, FSYNC_MS, HISTORY_REVISIONS, NEVER_COMPACTED_REVISIONS, ProblemKind,
     ROUND_TRIP_MS,

@@ -1,6 +1,6 @@
 //! What to do about an endpoint that gave the doctor no report.
 
-use kelson_shared::base::dial_cause::{Cause, TOO_OLD_REMEDY};
+use kelson_shared::status::dial_cause::{Cause, TOO_OLD_REMEDY};
 use kelson_shared::status::problem_kind::ProblemKind;
 
 use crate::diagnosis::status::client::TOO_OLD_WORDS;

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kelson_shared::base::dial_cause::Cause;
+use kelson_shared::status::dial_cause::Cause;
 use kelson_shared::status::problem_kind::ProblemKind;
 use kelson_shared::status::report::{Member, Report};
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kelson_shared::base::dial_cause::Cause;
 use kelson_shared::base::escape::shell_word;
+use kelson_shared::status::dial_cause::Cause;
 use kelson_shared::status::problem_kind::{ProblemKind, Severity};
 use kelson_shared::status::report::{FailedDial, Report};
 

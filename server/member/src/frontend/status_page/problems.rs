@@ -4,7 +4,7 @@
 use kelson_archive::deletion::is_lock;
 use kelson_archive::member::Task;
 use kelson_raft::space::QUOTA_ROOM_PERCENT;
-use kelson_shared::base::dial_cause::Cause;
+use kelson_shared::status::dial_cause::Cause;
 use kelson_shared::status::problem::{NearExpiry, expiry, frequent_elections};
 use kelson_shared::status::problem_kind::{
     ARCHIVE_SECONDS, BACKUP_INTERVALS, DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, LAG_ENTRIES,
