@@ -233,6 +233,24 @@ async fn a_node_keeps_its_own_settings_unless_they_have_missed_a_change() {
 }
 
 #[tokio::test]
+async fn outdated_settings_keep_the_member_list_and_the_role() {
+    let plane = ControlPlane::new(true);
+    let first = plane.first(&[QUOTA]).await;
+    write(&first, "trust.log", "set ETCD_QUOTA_BACKEND_BYTES #01020304\n");
+    let mut node = plane.node(2);
+    add(&first, &mut node).await;
+    // The manifest of `kubeadm init` lists only its own node.
+    let list = std::mem::replace(&mut node.initial_cluster, format!("cp2={}", node.peer_url));
+    let own =
+        format!("ETCD_NAME=cp2\nETCD_INITIAL_CLUSTER={list}\nETCD_LEADER_PRIORITY=3\nETCD_MAX_WALS=7\n");
+    write(&node, "kelson.env", &own);
+    start(&mut node).await;
+    assert_eq!(quota(&node).await, 77_000_000);
+    let text = settings(&node);
+    assert!(text.contains("ETCD_LEADER_PRIORITY=3") && !text.contains("ETCD_MAX_WALS"), "{text}");
+}
+
+#[tokio::test]
 async fn a_cluster_without_the_directory_gives_none() {
     let plane = ControlPlane::new(true);
     let [mut first, mut node] = [1, 2].map(|number| plane.node(number));

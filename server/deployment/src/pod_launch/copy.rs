@@ -6,7 +6,7 @@
 //! a copy replaces move to `.replaced.N`, because they may have the keys of older data.
 //!
 //! The copy has no `ETCD_INITIAL_CLUSTER`, so the manifest's list applies until `kelson cluster pull`
-//! completes the file.
+//! completes the file. If the copy replaces the member's own, outdated file, that file's list and role stay.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -141,7 +141,7 @@ pub(super) fn install(directory: &Path, manifest: &Unit, offer: &Offer) -> anyho
     if let Some(file) = offer.files.iter().find(|file| !is_copied(&file.path)) {
         bail!("it has sent a file with the invalid name {:?}", file.path);
     }
-    let settings = settings_file(manifest, offer)?;
+    let settings = settings_file(manifest, own_variables(directory, manifest)?, offer)?;
     write(directory, &settings, &offer.files).map_err(|error| {
         anyhow::anyhow!(
             "cannot write to {}: {error}. Make it writable for the pod, or copy that directory from another node, \
@@ -151,9 +151,13 @@ pub(super) fn install(directory: &Path, manifest: &Unit, offer: &Offer) -> anyho
     })
 }
 
-/// Returns the joiner's `kelson.env`. It fails for one with which the member would not start.
-fn settings_file(manifest: &Unit, offer: &Offer) -> anyhow::Result<String> {
-    let mut variables = static_pod::inherited(&offer.variables);
+/// Returns the joiner's `kelson.env`, which has had `variables` so far. It fails for one with which the
+/// member would not start.
+fn settings_file(manifest: &Unit, mut variables: Variables, offer: &Offer) -> anyhow::Result<String> {
+    // No peer can supply the member's role or its list, and the first node's manifest lists only that node.
+    let outdated = static_pod::inherited(&variables);
+    variables.retain(|name, _| !outdated.contains_key(name));
+    variables.extend(static_pod::inherited(&offer.variables));
     variables.extend(IDENTITY.iter().filter_map(|name| Some(((*name).to_owned(), manifest.setting(name)?))));
     // A node that loses its data must not bootstrap an empty cluster.
     variables.insert(CLUSTER_STATE.to_owned(), "existing".to_owned());
