@@ -219,6 +219,25 @@ async fn a_node_that_cannot_write_the_copy_waits_until_it_can() {
 }
 
 #[tokio::test]
+async fn a_voter_that_the_quorum_needs_is_told_to_copy_the_settings_by_hand() {
+    let plane = ControlPlane::new(true);
+    let mut nodes = [1, 2, 3].map(|number| plane.node(number));
+    Member::bootstrap(&mut nodes);
+    let [mut first, mut second, mut late] = nodes;
+    for node in [&mut first, &mut second] {
+        write(node, "kelson.env", QUOTA);
+        node.start(Path::new(KELSON), &[]);
+    }
+    first.ready().await;
+    second.kill();
+    late.flags.push(EXISTING.to_owned());
+    waits_for(&mut late, "no_settings", "copy the directory of kelson.env from another node").await;
+    late.stop().await;
+    write(&late, "kelson.env", QUOTA);
+    start(&mut late).await;
+}
+
+#[tokio::test]
 async fn a_node_keeps_its_own_settings_unless_they_have_missed_a_change() {
     for (log, expected) in [("", 66_000_000), ("set ETCD_QUOTA_BACKEND_BYTES #01020304\n", 77_000_000)] {
         let plane = ControlPlane::new(true);

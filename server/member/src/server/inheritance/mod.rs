@@ -33,6 +33,10 @@ pub(super) use self::respond::respond;
 const ONLY_BETWEEN_MEMBERS: &str = "keys and credentials are copied only over https with --peer-trusted-ca-file, \
     and only to a peer certificate that names the host of this member's peer URL";
 
+/// The way out if no voter can give its settings, as when the quorum needs this very member.
+const BY_HAND: &str = "If that lasts, copy the directory of kelson.env from another node, delete ETCD_NAME and \
+    ETCD_INITIAL_CLUSTER from that file, and restart this member";
+
 /// A member's response to an inquiry. It has no `Debug`, because it holds keys.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
@@ -110,7 +114,7 @@ pub(super) async fn check(
                     voters.iter().find_map(|(url, voter)| Some((url, voter.obstacle.as_ref()?)))
                     && spawn_blocking(move || directory.is_empty()).await.unwrap_or(true)
                 {
-                    return no_settings(url, cause);
+                    return no_settings(url, &format!("{cause}. {BY_HAND}"));
                 }
             }
         }
