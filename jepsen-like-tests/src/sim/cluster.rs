@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kelson_member::testing::{LeaseKeeper, Limits, Router, ServiceContext, WatchHub, WatchOptions, calls};
+use kelson_member::testing::{Call, LeaseKeeper, Limits, Router, WatchHub, WatchOptions, calls};
 use kelson_raft::config::{BootstrapMember, NodeConfig, RecoveryRevision};
 use kelson_raft::environment::Environment;
 use kelson_raft::node::Node;
@@ -126,7 +126,7 @@ struct Present {
     life: Arc<SimProcess>,
     disk: MemberDisk,
     /// Its services with root's permissions, once it has started.
-    context: Option<Arc<ServiceContext>>,
+    root: Option<Call>,
     /// What it serves clients with, once it has started.
     router: Option<Router>,
     /// Whether it may die of a fault: one was planned for its disk.
@@ -278,10 +278,10 @@ impl Cluster {
     }
 
     /// Returns the member's services and a handle to wait for its exit, if it runs.
-    pub fn member(&self, member: u64) -> Option<(Arc<ServiceContext>, Gone)> {
+    pub fn member(&self, member: u64) -> Option<(Call, Gone)> {
         let slot = self.slot(member).lock();
         let present = slot.present.as_ref()?;
-        Some((present.context.clone()?, present.gone.clone()))
+        Some((present.root.clone()?, present.gone.clone()))
     }
 
     /// Returns a connection of `user` to the member and a handle to wait for the member's exit, if it runs.
@@ -349,7 +349,7 @@ impl Cluster {
         slot.present = Some(Present {
             life: life.clone(),
             disk: disk.clone(),
-            context: None,
+            root: None,
             router: None,
             excused: false,
             is_stopped: false,
@@ -473,9 +473,9 @@ impl Cluster {
             warning_unary_request_duration: config.warning_apply_duration,
         };
         let seed = self.inner.random.lock().number();
-        let (context, mut faults) =
-            calls::context_with_certificate_auth(node.clone(), hub, leases, limits, seed);
-        context.set_response_memory_bytes(self.inner.plan.response_memory_bytes);
+        let (services, mut faults) =
+            calls::member_with_certificate_auth(node.clone(), hub, leases, limits, seed);
+        services.set_response_memory_bytes(self.inner.plan.response_memory_bytes);
         // Owned by this future, so that they end with the life.
         let tasks = executor.tasks();
         let (failed, mut failure) = mpsc::unbounded_channel();
@@ -488,19 +488,18 @@ impl Cluster {
         });
         tasks.spawn(expiring);
         if let Some(archiving) = self.inner.archiving.get() {
-            tasks.spawn(archiving.run(node.clone(), executor.clone(), context.faults.clone()));
+            tasks.spawn(archiving.run(node.clone(), executor.clone(), services.faults.clone()));
         }
         if let Some(spaces) = self.inner.spaces.get() {
-            let context = context.acting_for(Actor::named(ROOT));
-            tasks.spawn(calls::keep_space(context, spaces.setup.compacts_near_quota));
+            tasks.spawn(calls::keep_space(services.clone(), spaces.setup.compacts_near_quota));
         }
         // Only membership changes depend on names.
         if self.inner.plan.changes_members() {
             tasks.spawn(publish(node.clone()));
         }
         if let Some(present) = &mut self.slot(member).lock().present {
-            present.context = Some(context.acting_for(Actor::named(ROOT)));
-            present.router = Some(Router::new(Arc::new(context)));
+            present.root = Some(Call::acting_for(services.clone(), Actor::named(ROOT)));
+            present.router = Some(Router::new(services));
         }
         self.inner.trace.event("started", &[member]);
         tokio::select! {

@@ -205,25 +205,25 @@ async fn limit_links(cluster: &Cluster, kind: FaultKind, member: u64, random: &m
 
 pub(super) async fn transfer(cluster: &Cluster, target: u64) {
     let Some(leader) = cluster.leader() else { return };
-    let Some((context, gone)) = cluster.member(leader) else {
+    let Some((root, gone)) = cluster.member(leader) else {
         return;
     };
     tokio::select! {
         biased;
         () = gone.wait() => {}
-        _ = cluster.within(leader, context.node.transfer_leader(target)) => {}
+        _ = cluster.within(leader, root.node.transfer_leader(target)) => {}
     }
 }
 
 /// Stops a member in order, as SIGTERM does it, and starts it again.
 async fn restart(cluster: &Cluster, member: u64, random: &mut Random) {
-    let Some((context, gone)) = cluster.member(member) else {
+    let Some((root, gone)) = cluster.member(member) else {
         return;
     };
     tokio::select! {
         biased;
         () = gone.wait() => return,
-        () = cluster.within(member, context.node.shutdown()) => {}
+        () = cluster.within(member, root.node.shutdown()) => {}
     }
     end(cluster, member, Death::Kill, random).await;
 }

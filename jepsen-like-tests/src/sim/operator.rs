@@ -267,11 +267,11 @@ pub(super) async fn on_member<F>(
 where
     F: Future<Output: Send> + Send,
 {
-    let (context, gone) = cluster.member(member)?;
+    let (root, gone) = cluster.member(member)?;
     tokio::select! {
         biased;
         () = gone.wait() => None,
-        output = cluster.within(member, call(context.node.clone())) => Some(output),
+        output = cluster.within(member, call(root.node.clone())) => Some(output),
     }
 }
 

@@ -4,10 +4,9 @@
 //! any member, which must decide by that change. Neither changes a key, so they stay out of the history. The
 //! other clients act as root.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use kelson_member::testing::ServiceContext;
+use kelson_member::testing::Call;
 use kelson_proto::{authpb, etcdserverpb as pb};
 use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{AuthChange, ROOT};
@@ -93,8 +92,8 @@ impl Administrator {
         let changes: Vec<_> = users.chain([AuthChange::Enable { token_key: None }]).collect();
         for change in changes {
             let command = Command::Auth(Box::new(change));
-            self.change(command, |context, _, command| async move {
-                let proposed = context.propose(command).await;
+            self.change(command, |root, _, command| async move {
+                let proposed = root.propose(command).await;
                 proposed.map_err(|error| Status::unknown(error.text()))
             })
             .await;
@@ -102,17 +101,14 @@ impl Administrator {
     }
 
     /// Sends `request` as root until it has taken effect.
-    async fn change<R: Clone, T: Send, F>(
-        &mut self,
-        request: R,
-        call: impl Fn(Arc<ServiceContext>, Connection, R) -> F,
-    ) where
+    async fn change<R: Clone, T: Send, F>(&mut self, request: R, call: impl Fn(Call, Connection, R) -> F)
+    where
         F: Future<Output = Result<T, Status>> + Send,
     {
         use ClientError::{PermissionNotGranted, RoleAlreadyExist, UserAlreadyExist};
         let repeated = [RoleAlreadyExist, UserAlreadyExist, PermissionNotGranted];
         loop {
-            match self.send(ROOT, |context, connection| call(context, connection, request.clone())).await {
+            match self.send(ROOT, |root, connection| call(root, connection, request.clone())).await {
                 Some(Ok(_)) => return,
                 Some(Err(status)) if repeated.iter().any(|error| error.text() == status.message()) => return,
                 _ => self.is_in_doubt = true,
@@ -158,7 +154,7 @@ impl Administrator {
     async fn send<F>(
         &mut self,
         user: &'static str,
-        call: impl FnOnce(Arc<ServiceContext>, Connection) -> F,
+        call: impl FnOnce(Call, Connection) -> F,
     ) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send,
@@ -166,12 +162,12 @@ impl Administrator {
         tokio::time::sleep(Duration::from_millis(1 + self.random.below(PAUSE_MILLIS))).await;
         let mut members = self.cluster.members();
         let member = members.nth(self.random.place(members.len()))?;
-        let (context, _) = self.cluster.member(member)?;
+        let (root, _) = self.cluster.member(member)?;
         let (connection, gone) = self.cluster.connect(member, user)?;
         tokio::select! {
             biased;
             () = gone.wait() => None,
-            result = self.cluster.within(member, call(context, connection)) => Some(result),
+            result = self.cluster.within(member, call(root, connection)) => Some(result),
         }
     }
 }

@@ -2,18 +2,27 @@
 //! ([`kelson_storage`]).
 //!
 //! This crate is an internal part of Kelson. The interface that is meant for other programs is
-//! `kelson_server::embed`. `ARCHITECTURE.md` has the table of this crate's directories.
+//! `kelson_server::embed`. The flags, the errors and the conversion of messages are in [`kelson_shared`].
+//!
+//! Each directory imports only those in the rows below it.
+//!
+//! | directory | job |
+//! |---|---|
+//! | `server/` | starts, connects and stops the parts of a member |
+//! | `frontend/` | the listeners, and all that is not gRPC: probes, metrics, the JSON gateway and the status page |
+//! | `api/` | etcd's gRPC API: the router, the handlers, and the records of slow and traced calls |
+//! | `backup/`, `security/` | snapshots; tokens, passwords and the audit log |
+//! | `logging/`, `rpc/` | the log; the table of RPCs, framing, fairness and the memory of responses |
+//! | `watch/`, `lease/` | the watch hub; the expiry of leases |
 //!
 //! # A put
 //!
-//! 1. `frontend/net/connection.rs` passes the HTTP/2 request to `api/router/mod.rs`, which decodes it with
-//!    `rpc/grpc/decode.rs` and runs the checks of `api/router/precheck.rs` and `api/router/admission.rs`.
-//! 2. `api/services/kv/put.rs` checks the quota and the request size, and `rpc/convert/request.rs` builds the
-//!    command.
-//! 3. `api/services/kv/write.rs` proposes it to the Raft node through `api/services/context.rs`, after the
-//!    fair queue of `api/services/write_queue.rs`, and waits until it is committed and applied on this
-//!    member.
-//! 4. `rpc/convert/reply.rs` builds the response, and `rpc/grpc/encode.rs` sends it.
+//! 1. `frontend/net/connection.rs` finds the request's RPC in `rpc/table.rs`, and passes both to
+//!    `api/router/mod.rs`.
+//! 2. `api/router/dispatch.rs` decodes the request, and calls its handler in `api/services/kv/write.rs`.
+//! 3. `api/services/checks.rs` runs every check of a write in its order, and proposes the command to the Raft
+//!    node. The proposal returns once the command is committed, and applied on this member.
+//! 4. The handler builds the response, and `rpc/grpc/encode.rs` sends it.
 //!
 //! # A linearizable read
 //!
@@ -29,8 +38,10 @@
 //! than 1,000 keys and the encoding of large responses run on a blocking pool. `ARCHITECTURE.md` lists the
 //! threads.
 //!
-//! Rejections (deterministic) and refusals (transient) reach the client as a [`rpc::errors::ClientError`]. A
+//! Rejections (deterministic) and refusals (transient) reach the client as a [`ClientError`]. A
 //! fault, such as an I/O error or corruption, is local to this member and ends the process.
+//!
+//! [`ClientError`]: kelson_shared::rpc::errors::ClientError
 
 // Without that feature, the items that `testing` exports are unreachable.
 #![cfg_attr(feature = "testing", warn(unreachable_pub))]

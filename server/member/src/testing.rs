@@ -1,7 +1,7 @@
 //! The internals that the simulation, the fuzzers, the benchmarks and the tests of other crates call.
 
 pub use crate::api::router::{Router, testing as calls};
-pub use crate::api::services::{Limits, ServiceContext};
+pub use crate::api::services::{Call, Limits, Member};
 pub use crate::frontend::gateway::testing as gateway;
 pub use crate::frontend::net::testing as net;
 pub use crate::frontend::status_page::answer_waiting;

@@ -1,5 +1,4 @@
-//! etcd's gRPC API: the dispatch of a request, its handler, and the records of how it went. [`client`] calls
-//! the same API of another cluster.
+//! etcd's gRPC API: the dispatch of a request, its handler, and the records of how it went.
 
 pub(crate) mod activity;
 pub(crate) mod router;

@@ -30,7 +30,6 @@ use super::listeners::Listeners;
 use super::plaintext_backups::{self, Withheld};
 use super::prepare::{Preparation, Prepared};
 use super::{Host, ServerError, plan};
-use crate::api::router::Router;
 use crate::frontend::http::{Endpoints, Surface};
 use crate::frontend::net::connection::{Http2Settings, Site, Stop};
 use crate::frontend::net::listener::Listener;
@@ -46,7 +45,7 @@ pub(super) struct Bound {
     pub(super) clients: ClientPorts,
     pub(super) workers: Workers,
     pub(super) endpoints: Endpoints,
-    pub(super) metrics_site: Site<Router>,
+    pub(super) metrics_site: Site,
     pub(super) accepting: JoinSet<()>,
 }
 
@@ -55,7 +54,7 @@ pub(super) struct ClientPorts {
     /// Those that have only gRPC. Their connections wait in the listen backlog.
     pub(super) grpc_only: Vec<Listener>,
     /// Opens those that have HTTP, which accept from the start.
-    pub(super) opening: watch::Sender<Opening<Router>>,
+    pub(super) opening: watch::Sender<Opening>,
     /// The traffic and the address of each, and whether it has TLS and plaintext.
     pub(super) addresses: Vec<(&'static str, String, bool, bool)>,
 }

@@ -90,7 +90,7 @@ pub(crate) use self::permissions::{REASON_NEW_PASSWORD, is_denial};
 pub(crate) use self::slow::SlowWatcher;
 use self::source::{Source, StoreSource};
 use self::stream::Message;
-pub use self::stream::{WatchRequestError, WatchRequests, WatchResponses, WatchStream};
+pub use self::stream::{WatchRequests, WatchResponses, WatchStream};
 use self::task::{CatchUp, Gauges, HubTask};
 
 /// Default interval between progress notifications to an idle watcher that requested them. Each period is up

@@ -11,8 +11,8 @@ use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, StreamExt};
 use http_body_util::{BodyExt, Full};
 use kelson_member::testing::{
-    LeaseKeeper, Limits, PROGRESS_INTERVAL_DEFAULT, Router, ServiceContext, WatchHub, WatchOptions,
-    WatchResponses, calls,
+    self, LeaseKeeper, Limits, PROGRESS_INTERVAL_DEFAULT, Router, WatchHub, WatchOptions, WatchResponses,
+    calls,
 };
 use kelson_proto::etcdserverpb as pb;
 use kelson_raft::config::{BootstrapMember, NodeConfig};
@@ -52,7 +52,7 @@ impl Call {
 }
 
 pub struct Member {
-    root: Arc<ServiceContext>,
+    root: testing::Call,
     router: Router,
     executor: Executor,
     _tasks: Tasks,
@@ -88,10 +88,10 @@ impl Member {
         let tasks = executor.tasks();
         tasks.spawn(watching.map(Result::unwrap));
         tasks.spawn(expiring);
-        let (context, _faults) = calls::context_with_certificate_auth(node, hub, leases, limits, 1);
+        let (member, _faults) = calls::member_with_certificate_auth(node, hub, leases, limits, 1);
         let member = Self {
-            root: context.acting_for(Actor::named(ROOT)),
-            router: Router::new(Arc::new(context)),
+            root: testing::Call::acting_for(member.clone(), Actor::named(ROOT)),
+            router: Router::new(member),
             executor,
             _tasks: tasks,
         };

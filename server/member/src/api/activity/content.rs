@@ -9,41 +9,33 @@ use kelson_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as loc
 use kelson_shared::base::key_text::range;
 use prost::Message;
 
+use crate::rpc::Rpc;
+
 /// Most comparisons or operations that are shown of each list of a transaction.
 const LISTED_MAX: usize = 2;
 
 /// Describes the encoded request of a call to `rpc`; empty if it has nothing to show.
-pub(super) fn describe(rpc: &str, wire: Bytes) -> String {
+pub(super) fn describe(rpc: Rpc, wire: Bytes) -> String {
     fn with<M: Message + Default>(wire: Bytes, describe: impl Fn(&M) -> String) -> String {
         M::decode(wire).map(|request| describe(&request)).unwrap_or_default()
     }
     let lease = |id: i64| format!("lease:{id:x}");
     match rpc {
-        "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" => with(wire, get),
-        "/etcdserverpb.KV/Put" => with(wire, put),
-        "/etcdserverpb.KV/DeleteRange" => with(wire, delete),
-        "/etcdserverpb.KV/Txn" => with(wire, txn),
-        "/etcdserverpb.KV/Compact" => {
+        Rpc::Range | Rpc::RangeStream => with(wire, get),
+        Rpc::Put => with(wire, put),
+        Rpc::DeleteRange => with(wire, delete),
+        Rpc::Txn => with(wire, txn),
+        Rpc::Compact => {
             with(wire, |request: &pb::CompactionRequest| format!("revision:{}", request.revision))
         }
-        "/etcdserverpb.Lease/LeaseRevoke" => with(wire, |request: &pb::LeaseRevokeRequest| lease(request.id)),
-        "/etcdserverpb.Lease/LeaseTimeToLive" => {
-            with(wire, |request: &pb::LeaseTimeToLiveRequest| lease(request.id))
-        }
-        "/v3lockpb.Lock/Lock" => with(wire, |request: &lock::LockRequest| range(&request.name, &[])),
-        "/v3lockpb.Lock/Unlock" => with(wire, |request: &lock::UnlockRequest| range(&request.key, &[])),
-        "/v3electionpb.Election/Campaign" => {
-            with(wire, |request: &election::CampaignRequest| range(&request.name, &[]))
-        }
-        "/v3electionpb.Election/Leader" => {
-            with(wire, |request: &election::LeaderRequest| range(&request.name, &[]))
-        }
-        "/v3electionpb.Election/Proclaim" => {
-            with(wire, |request: &election::ProclaimRequest| leader(request.leader.as_ref()))
-        }
-        "/v3electionpb.Election/Resign" => {
-            with(wire, |request: &election::ResignRequest| leader(request.leader.as_ref()))
-        }
+        Rpc::LeaseRevoke => with(wire, |request: &pb::LeaseRevokeRequest| lease(request.id)),
+        Rpc::LeaseTimeToLive => with(wire, |request: &pb::LeaseTimeToLiveRequest| lease(request.id)),
+        Rpc::Lock => with(wire, |request: &lock::LockRequest| range(&request.name, &[])),
+        Rpc::Unlock => with(wire, |request: &lock::UnlockRequest| range(&request.key, &[])),
+        Rpc::Campaign => with(wire, |request: &election::CampaignRequest| range(&request.name, &[])),
+        Rpc::Leader => with(wire, |request: &election::LeaderRequest| range(&request.name, &[])),
+        Rpc::Proclaim => with(wire, |request: &election::ProclaimRequest| leader(request.leader.as_ref())),
+        Rpc::Resign => with(wire, |request: &election::ResignRequest| leader(request.leader.as_ref())),
         _ => String::new(),
     }
 }
@@ -131,7 +123,7 @@ mod tests {
             failure: Vec::new(),
         };
         assert_eq!(
-            describe("/etcdserverpb.KV/Txn", request.encode_to_vec().into()),
+            describe(Rpc::Txn, request.encode_to_vec().into()),
             r#"compare:[key:"a"] success:[put key:"b\x0a" value_size:6, put key:"b\x0a" value_size:6, 98 more]"#
         );
     }

@@ -23,6 +23,7 @@ use self::latencies::Latencies;
 use self::reads::Reads;
 pub(crate) use self::reads::{KEY_BYTES_MAX, KeySample};
 pub(crate) use self::timer::CallTimer;
+use crate::rpc::Rpc;
 
 /// Number of slow requests that are kept.
 const SLOW_REQUESTS_MAX: usize = 20;
@@ -140,12 +141,12 @@ impl Activity {
         *self.snapshot.lock()
     }
 
-    fn count(&self, rpc: &str, took: Duration, has_failed: bool) {
+    fn count(&self, rpc: Rpc, took: Duration, has_failed: bool) {
         match rpc {
-            "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/Txn" | "/etcdserverpb.KV/DeleteRange" => {
+            Rpc::Put | Rpc::Txn | Rpc::DeleteRange => {
                 self.writes.observe(took);
             }
-            "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" => self.reads.observe(took),
+            Rpc::Range | Rpc::RangeStream => self.reads.observe(took),
             _ => {
                 self.others.fetch_add(1, Ordering::Relaxed);
             }

@@ -10,14 +10,14 @@ use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use super::{Activity, SlowRequest, content};
-use crate::rpc::grpc::is_endless;
+use crate::rpc::Rpc;
 use crate::security::auth::Peer;
 
 /// A call in flight. It is recorded when it is dropped, so a call whose client gave up waiting is reported
 /// too.
 pub(crate) struct CallTimer {
     activity: Arc<Activity>,
-    rpc: &'static str,
+    rpc: Rpc,
     pub began: Instant,
     expected: Duration,
     peer: Option<Arc<Peer>>,
@@ -34,7 +34,7 @@ impl CallTimer {
     /// Begins a call to `rpc`, which is slow if it takes longer than `expected`.
     pub(crate) fn begin(
         activity: Arc<Activity>,
-        rpc: &'static str,
+        rpc: Rpc,
         peer: Option<Arc<Peer>>,
         expected: Duration,
     ) -> Self {
@@ -54,13 +54,13 @@ impl CallTimer {
     fn report(&mut self, took: Duration) {
         // The size of a request to the Auth service can reveal the length of a password.
         let wire = self.request.take();
-        let may_hold_password = self.rpc.starts_with("/etcdserverpb.Auth/");
+        let may_hold_password = self.rpc.service() == Rpc::Authenticate.service();
         let wire = if may_hold_password { None } else { wire };
         let peer = self.peer.as_deref();
         let request = SlowRequest {
             at: wall_time(),
             took,
-            rpc: self.rpc,
+            rpc: self.rpc.path(),
             remote: peer.and_then(Peer::address),
             user: self.user.as_deref().map(bounded),
             common_name: peer.and_then(Peer::common_name).map(|name| bounded(&**name)),
@@ -84,7 +84,7 @@ impl CallTimer {
             "request stats"
         );
         // A lock or a campaign waits by design, and would displace the requests that matter.
-        if !is_endless(self.rpc) {
+        if !self.rpc.is_endless() {
             self.activity.keep(request);
         }
     }
@@ -112,9 +112,9 @@ mod tests {
             tokio::time::advance(Duration::from_millis(millis)).await;
         };
         for millis in 1..=40 {
-            call("/etcdserverpb.KV/Put", millis).await;
+            call(Rpc::Put, millis).await;
         }
-        call("/v3lockpb.Lock/Lock", 1000).await;
+        call(Rpc::Lock, 1000).await;
         let slow = activity.slow_requests();
         let kept: Vec<u128> = slow.recent.iter().map(|call| call.took.as_millis()).collect();
         assert_eq!((slow.total, kept), (30, (21..=40).rev().collect()));

@@ -20,8 +20,7 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 use super::Router;
-use super::failover::applies_to;
-use crate::api::services::failover::{brief_wait, unable_until};
+use crate::api::services::failover::{applies_to, brief_wait, unable_until};
 use crate::api::services::other_members::{ELECTION_TIMEOUTS, may_serve_instead, reaches_quorum_until};
 use crate::rpc::returns::Returns;
 use crate::rpc::woken::when_woken;
@@ -45,19 +44,19 @@ impl Router {
         peer: Arc<Peer>,
         library: Arc<SetOnce<Library>>,
     ) -> BoxFuture<'static, ()> {
-        let (context, opened) = (self.context.clone(), Instant::now());
+        let (member, opened) = (self.member.clone(), Instant::now());
         // The Go client connects again without making a request. So a connection that follows a GOAWAY counts
         // as that client's, until a request shows otherwise.
-        let follows_goaway = context.shared.failover.expects_connection();
+        let follows_goaway = member.failover.expects_connection();
         let due = async move {
             if !follows_goaway {
                 library.wait().await;
             }
-            wait_until_due(&context.node, opened).await;
-            if library.get().is_some_and(|library| !applies_to(&context, *library)) {
+            wait_until_due(&member.node, opened).await;
+            if library.get().is_some_and(|library| !applies_to(&member, *library)) {
                 return std::future::pending().await;
             }
-            context.shared.failover.note_goaway();
+            member.failover.note_goaway();
             // The client's next connection may reach another member, so its watches should try again.
             *peer.returns() = Returns::default();
         };

@@ -1,33 +1,25 @@
 //! Admission for plain HTTP routes. They share the policy, the identification of callers and the audit log
 //! with gRPC.
 
-use std::sync::Arc;
-
 use http::request::Parts;
 use kelson_proto::etcdserverpb::AuthenticateRequest;
 use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::Actor;
 use tokio::time::Instant;
 
-use super::admission::Admission;
-use super::failover::Treatment;
 use super::{Router, unknown_path};
-use crate::api::services::{ServiceContext, auth};
+use crate::api::services::admission::Admission;
+use crate::api::services::{Call, auth};
 
 impl Router {
-    /// The state of the member, with an anonymous caller.
-    pub(crate) fn context(&self) -> &Arc<ServiceContext> {
-        &self.context
-    }
-
     /// Checks the caller of `request` against the policy's row for its path. Returns who it is, if it is not
     /// anonymous.
     pub(crate) async fn admit_route(&self, request: &Parts) -> Result<Option<Actor>, ClientError> {
-        let (mut admission, mut context) = (self.begin_route(request)?, self.context.clone());
-        let admitted =
-            admission.admit(&mut context, &request.headers, Instant::now(), Treatment::Unchanged).await;
+        let mut admission = self.begin_route(request)?;
+        let mut call = Call::anonymous(self.member.clone());
+        let admitted = admission.admit(&mut call, &request.headers, Instant::now()).await;
         admission.finish(admitted.as_ref().err());
-        admitted.map(|()| context.actor().cloned())
+        admitted.map(|()| call.actor().cloned())
     }
 
     /// Runs Authenticate for `request`, and returns the token. Unlike the RPC, a learner serves it too.
@@ -38,14 +30,14 @@ impl Router {
     ) -> Result<String, ClientError> {
         let mut admission = self.begin_route(request)?;
         admission.describe(&login);
-        let response = auth::authenticate(&self.context, login).await;
+        let response = auth::authenticate(&Call::anonymous(self.member.clone()), login).await;
         admission.finish(response.as_ref().err());
         Ok(response?.token)
     }
 
     fn begin_route(&self, request: &Parts) -> Result<Admission, ClientError> {
         let path = request.uri.path();
-        Admission::begin(&self.context, path, request.extensions.get().cloned())
+        Admission::of_route(&self.member, path, request.extensions.get().cloned())
             .ok_or_else(|| unknown_path(path))
     }
 }

@@ -1,31 +1,57 @@
-//! Lets the simulation call a [`Router`](super::Router) as a named user, without a TLS connection.
+//! Lets the simulation call a [`Router`] as a named user, without a TLS connection.
 //!
 //! Client certificates identify its users, because tokens depend on the wall clock and on random keys.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
+use hyper::body::Body;
 use kelson_raft::node::Node;
 use kelson_shared::config::auth::AuthSettings;
 use kelson_storage::error::Fault;
 use tokio::sync::mpsc;
+use tower::Service;
 
-use crate::api::services::{Limits, ServiceContext, near_quota, quota};
+use super::Router;
+use crate::api::services::{Limits, Member, near_quota, quota};
 use crate::lease::LeaseKeeper;
+use crate::rpc::Rpc;
+use crate::rpc::grpc::encode::ReplyBody;
 use crate::security::auth::{Authenticator, Peer};
 use crate::watch::WatchHub;
 
-/// As [`ServiceContext::new`], for a member with `--client-cert-auth`.
-pub fn context_with_certificate_auth(
+impl<B> Service<http::Request<B>> for Router
+where
+    B: Body<Data = Bytes> + Send + Unpin + 'static,
+{
+    type Response = http::Response<ReplyBody>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        self.begin(Rpc::parse(request.uri().path()), request.map(Self::body)).map(Ok).boxed()
+    }
+}
+
+/// Creates a member with `--client-cert-auth` that draws its ids from `seed`, and the receiver of its faults.
+pub fn member_with_certificate_auth(
     node: Node,
     watch_hub: WatchHub,
     leases: LeaseKeeper,
     limits: Limits,
     seed: u64,
-) -> (ServiceContext, mpsc::UnboundedReceiver<Fault>) {
+) -> (Arc<Member>, mpsc::UnboundedReceiver<Fault>) {
     let settings = AuthSettings { uses_common_name: true, ..AuthSettings::default() };
     let authenticator = Authenticator::new(&settings, None).expect("these settings name no file");
-    ServiceContext::with_authenticator(node, watch_hub, leases, limits, seed, authenticator)
+    Member::new(node, watch_hub, leases, limits, seed, authenticator)
 }
 
 /// The member's end of one connection.
@@ -50,9 +76,9 @@ pub fn present_certificate<B>(request: &mut http::Request<B>, common_name: &str)
 }
 
 /// Runs the daemon's tasks for the NOSPACE alarm and, if `compacts_near_quota` is set, for that flag.
-pub fn keep_space(context: Arc<ServiceContext>, compacts_near_quota: bool) -> BoxFuture<'static, ()> {
-    let compacting = OptionFuture::from(compacts_near_quota.then(|| near_quota::run(context.clone())));
+pub fn keep_space(member: Arc<Member>, compacts_near_quota: bool) -> BoxFuture<'static, ()> {
+    let compacting = OptionFuture::from(compacts_near_quota.then(|| near_quota::run(member.clone())));
     Box::pin(async move {
-        tokio::join!(biased; quota::watch(context), compacting);
+        tokio::join!(biased; quota::watch(member), compacting);
     })
 }

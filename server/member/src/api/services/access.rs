@@ -1,82 +1,23 @@
-//! [`Caller`]: whose request a [`ServiceContext`] serves, and how it is identified.
+//! Identifies the caller of a [`Call`] by its credentials.
 //!
 //! The router identifies a caller once per call, and a stream once per message. That only decides who reaches
 //! a handler. Permissions on keys are checked where the keys are: at apply, on the view of a read, and in the
 //! watch hub.
 
 use std::any::Any;
-use std::sync::Arc;
-use std::time::Duration;
 
 use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::{Actor, Auth};
 use kelson_storage::command::{Command, Operation};
-use tokio::time::Instant;
 
-use super::ServiceContext;
-use crate::api::traces::Span;
-use crate::rpc::fairness::{Flow, Waiter};
+use super::Call;
+use crate::rpc::Rpc;
 use crate::security::auth::{Credentials, Identity};
-
-/// The caller of a request; anonymous by default.
-#[derive(Clone, Default)]
-pub(crate) struct Caller {
-    /// Who it was when the call began.
-    pub actor: Option<Actor>,
-    /// For a stream, what it presented.
-    pub credentials: Option<Credentials>,
-    /// Whose share of the member its requests use.
-    pub flow: Flow,
-    /// The span below which its requests are traced.
-    pub span: Span,
-    /// When its call reached the member; `None` for a caller inside the process.
-    pub arrived: Option<Instant>,
-    /// The size of its request, which stays in memory while it waits.
-    pub request_bytes: usize,
-    /// For how long it waits for the leader while this member is unable to serve, before it is sent to
-    /// another member. It is set only for a call that has had no effect when it waits.
-    pub failover_wait: Option<Duration>,
-}
 
 /// Who a caller is, if that could be established, and whether it may go on.
 pub(crate) type Verdict = (Option<Actor>, Result<(), ClientError>);
 
-impl ServiceContext {
-    /// Returns a context whose requests have the permissions of `actor`.
-    pub fn acting_for(&self, actor: Actor) -> Arc<Self> {
-        self.with_caller(Caller { actor: Some(actor), ..Caller::default() })
-    }
-
-    /// Returns a context for cleaning up after the same caller, whose writes never wait and are not refused
-    /// for overload. They have the user's permissions even if a new password has ended the call.
-    pub(super) fn for_cleanup(&self) -> Arc<Self> {
-        self.with_caller(Caller {
-            actor: self.actor().map(|actor| Actor::named(actor.name.clone())),
-            flow: Flow::NONE,
-            span: Span::default(),
-            ..self.caller.clone()
-        })
-    }
-
-    /// Whose share of the member the caller uses.
-    pub(crate) fn flow(&self) -> &Flow {
-        &self.caller.flow
-    }
-
-    /// Describes the caller's request to a queue.
-    pub(crate) fn waiter(&self) -> Waiter<'_> {
-        Waiter {
-            backlog: &self.shared.fairness.backlog,
-            flow: &self.caller.flow,
-            bytes: self.caller.request_bytes as u64,
-        }
-    }
-
-    /// The caller; `None` if it is anonymous.
-    pub(crate) fn actor(&self) -> Option<&Actor> {
-        self.caller.actor.as_ref()
-    }
-
+impl Call {
     /// Names the caller in a command whose permissions apply checks. While auth is disabled the command stays
     /// anonymous, so that it costs nothing, unless the archive records who
     /// sent it.
@@ -103,7 +44,7 @@ impl ServiceContext {
         credentials: &Credentials,
         decide: impl Fn(&Auth, &Identity) -> Result<(), ClientError>,
     ) -> Verdict {
-        let authenticator = &self.shared.authenticator;
+        let authenticator = &self.authenticator;
         let attempt = |auth: &Auth| match authenticator.identify(auth, credentials) {
             Ok(identity) => {
                 let decision = decide(auth, &identity);
@@ -125,7 +66,7 @@ impl ServiceContext {
     /// `is_notable`.
     pub(super) async fn judge_message(
         &self,
-        rpc: &'static str,
+        rpc: Rpc,
         request: &(dyn Any + Sync),
         is_notable: bool,
         decide: impl Fn(&Auth, &Identity) -> Result<(), ClientError>,
@@ -135,10 +76,10 @@ impl ServiceContext {
             return (identity.actor.clone(), decide(&self.reader().auth(), &identity));
         };
         let (actor, decision) = self.judge(credentials, decide).await;
-        if let Some(log) = &self.shared.authenticator.audit
+        if let Some(log) = &self.authenticator.audit
             && (is_notable || decision.is_err())
         {
-            let mut entry = log.begin(rpc, credentials.peer());
+            let mut entry = log.begin(rpc.path(), credentials.peer());
             entry.describe(request);
             entry.identify(actor.as_ref(), &self.reader().auth(), decision.is_ok());
             entry.finish(decision.as_ref().err());

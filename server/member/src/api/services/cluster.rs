@@ -18,31 +18,31 @@ use kelson_shared::config::urls::Url;
 use kelson_shared::rpc::convert;
 use kelson_shared::rpc::errors::ClientError;
 
-use super::ServiceContext;
+use super::Call;
 
 /// Maximum size of one member's peer URLs together, in bytes. The membership is part of every peer handshake.
 const PEER_URLS_BYTES_MAX: usize = 4096;
 
 /// Lists the members, learners included, by id.
 pub(crate) async fn member_list(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, ClientError> {
     if request.linearizable {
-        context.read_barrier().await?;
+        call.read_barrier().await?;
     }
     Ok(pb::MemberListResponse {
-        header: Some(context.header_without_revision()),
-        members: convert::members(context.node.members()),
+        header: Some(call.header_without_revision()),
+        members: convert::members(call.node.members()),
     })
 }
 
 /// Adds a member under a new id. A voter counts towards the quorum only once it has caught up.
 pub(crate) async fn member_add(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::MemberAddRequest,
 ) -> Result<pb::MemberAddResponse, ClientError> {
-    let (id, peer_urls) = (context.new_member_id(), peer_urls(&request.peer_ur_ls)?);
+    let (id, peer_urls) = (call.new_member_id(), peer_urls(&request.peer_ur_ls)?);
     let member = pb::Member {
         id,
         peer_ur_ls: peer_urls.clone(),
@@ -54,44 +54,40 @@ pub(crate) async fn member_add(
     } else {
         MemberChange::AddVoter { id, peer_urls }
     };
-    let members = change(context, addition).await?;
-    Ok(pb::MemberAddResponse {
-        header: Some(context.header_without_revision()),
-        member: Some(member),
-        members,
-    })
+    let members = change(call, addition).await?;
+    Ok(pb::MemberAddResponse { header: Some(call.header_without_revision()), member: Some(member), members })
 }
 
 /// Removes a member permanently. It may be the leader, or this member.
 pub(crate) async fn member_remove(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, ClientError> {
-    let members = change(context, MemberChange::Remove { id: request.id }).await?;
-    Ok(pb::MemberRemoveResponse { header: Some(context.header_without_revision()), members })
+    let members = change(call, MemberChange::Remove { id: request.id }).await?;
+    Ok(pb::MemberRemoveResponse { header: Some(call.header_without_revision()), members })
 }
 
 /// Sets a member's peer URLs.
 pub(crate) async fn member_update(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, ClientError> {
     let (id, peer_urls) = (request.id, peer_urls(&request.peer_ur_ls)?);
-    let members = change(context, MemberChange::Update { id, peer_urls }).await?;
-    Ok(pb::MemberUpdateResponse { header: Some(context.header_without_revision()), members })
+    let members = change(call, MemberChange::Update { id, peer_urls }).await?;
+    Ok(pb::MemberUpdateResponse { header: Some(call.header_without_revision()), members })
 }
 
 /// Makes a learner that has caught up a voter.
 pub(crate) async fn member_promote(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, ClientError> {
-    let members = change(context, MemberChange::Promote { id: request.id }).await?;
-    Ok(pb::MemberPromoteResponse { header: Some(context.header_without_revision()), members })
+    let members = change(call, MemberChange::Promote { id: request.id }).await?;
+    Ok(pb::MemberPromoteResponse { header: Some(call.header_without_revision()), members })
 }
 
-async fn change(context: &ServiceContext, change: MemberChange) -> Result<Vec<pb::Member>, ClientError> {
-    Ok(convert::members(context.node.change_members(change).await?))
+async fn change(call: &Call, change: MemberChange) -> Result<Vec<pb::Member>, ClientError> {
+    Ok(convert::members(call.node.change_members(change).await?))
 }
 
 /// Validates peer URLs, and returns them sorted and without repeats, as the flags yield them.

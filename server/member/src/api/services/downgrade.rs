@@ -14,14 +14,14 @@ use kelson_storage::command::Command;
 use kelson_storage::feature_level::{CLUSTER_VERSION, DOWNGRADE_MARKER};
 use kelson_storage::store::StoreReader;
 
-use super::ServiceContext;
+use super::Call;
 
 /// The one target that etcd's rule allows for API version 3.7.
 const TARGET_VERSION: &str = "3.6.0";
 
 /// Validates, enables or cancels a downgrade. The response names the cluster version before the call.
 pub(crate) async fn downgrade(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, ClientError> {
     let unknown = |_| ClientError::other(Code::Unknown, "etcdserver: unknown method");
@@ -30,11 +30,11 @@ pub(crate) async fn downgrade(
         DowngradeAction::Cancel => None,
         _ => Some(major_minor(&request.version).ok_or(ClientError::WrongDowngradeVersionFormat)?),
     };
-    context.read_barrier().await?;
-    let version = cluster_version(context.reader());
+    call.read_barrier().await?;
+    let version = cluster_version(call.reader());
     let (major, minor) =
         version.as_deref().and_then(major_minor).ok_or(ClientError::ClusterVersionUnavailable)?;
-    let is_enabled = context.reader().downgrade_target().is_some();
+    let is_enabled = call.reader().downgrade_target().is_some();
     if let Some(target) = target {
         if Some(target) != minor.checked_sub(1).map(|minor| (major, minor)) {
             return Err(ClientError::InvalidDowngradeTargetVersion);
@@ -49,9 +49,9 @@ pub(crate) async fn downgrade(
         _ => None,
     };
     if let Some(version) = next.map(str::to_owned) {
-        context.propose(Command::ClusterVersion { version }).await?;
+        call.propose(Command::ClusterVersion { version }).await?;
     }
-    Ok(pb::DowngradeResponse { header: Some(context.header_now()), version: format!("{major}.{minor}") })
+    Ok(pb::DowngradeResponse { header: Some(call.header_now()), version: format!("{major}.{minor}") })
 }
 
 /// Returns the target of the job, if one is enabled.

@@ -14,8 +14,13 @@
 //! * It reopens a keepalive stream 500 ms after any error, so a lease of 10 s leaves time for about eight
 //!   streams.
 //!
+//! To *turn a call away* is to fail it with an error after which the Go client retries on its next endpoint.
+//! Each RPC's [`Treatment`] says when that may happen. A call is turned away only if the Go client would
+//! retry it, and only if it needs the leader. So serializable reads, Status, snapshots and RangeStream are
+//! not affected.
+//!
 //! **A write must never get [`NO_CONNECTION`] once it may have been proposed,** because the client would send
-//! it a second time. So a write is turned away only by [`ServiceContext::hold_write`], before its handler
+//! it a second time. So a write is turned away only by [`Call::hold_write`], before its handler
 //! runs.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,12 +28,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use kelson_raft::node::{Inability, Node};
+use http::HeaderMap;
+use kelson_raft::node::{Inability, InabilityCause, Node};
 use kelson_shared::rpc::errors::{ClientError, Code, NO_CONNECTION};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
-use super::ServiceContext;
+use super::{Call, Member};
+use crate::rpc::grpc::timeout;
+use crate::rpc::{Rpc, Treatment};
+use crate::security::auth::Peer;
+use crate::watch::Library;
 
 /// The request timeout divided by this is the shortest wait before a call is turned away. The Go client makes
 /// 100 attempts, so a client with one endpoint outlasts a longer outage than it would by waiting for the
@@ -93,7 +103,7 @@ impl Failover {
 
     /// Whether this member has just sent a GOAWAY, so that a new connection may be that client's next one.
     pub(crate) fn expects_connection(&self) -> bool {
-        (self.goaway_sent.lock()).is_some_and(|at| at.elapsed() < CONNECTION_EXPECTED_FOR)
+        self.goaway_sent.lock().is_some_and(|at| at.elapsed() < CONNECTION_EXPECTED_FOR)
     }
 
     /// Records that a watch stream is sent away.
@@ -104,7 +114,7 @@ impl Failover {
     /// Whether this member has recently sent a watch stream away, so that a new one may continue it. That
     /// holds for any connection, because a client gets a new one after a GOAWAY.
     pub(crate) fn expects_watch(&self) -> bool {
-        (self.watch_ended.lock()).is_some_and(|at| at.elapsed() < WATCH_EXPECTED_FOR)
+        self.watch_ended.lock().is_some_and(|at| at.elapsed() < WATCH_EXPECTED_FOR)
     }
 
     /// Returns the number of calls and streams that were turned away since startup.
@@ -163,7 +173,52 @@ pub(crate) async fn unable_until(node: &Node, due: impl Fn(Inability) -> Option<
     }
 }
 
-impl ServiceContext {
+impl Treatment {
+    /// Returns the treatment of a call to `rpc` with `headers`. The watch service has a rule of its own.
+    pub(crate) fn of(member: &Member, rpc: Rpc, headers: &HeaderMap) -> Self {
+        if applies_to(member, Library::of(headers)) { rpc.treatment() } else { Self::Unchanged }
+    }
+
+    /// Returns for how long the call waits at its read barrier while this member is unable to serve; `None`
+    /// if it is not turned away there.
+    pub(super) fn barrier_wait(
+        self,
+        member: &Member,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+    ) -> Option<Duration> {
+        let node = &member.node;
+        match self {
+            Self::Read => Some(read_wait(node, timeout::of(headers).ok().flatten())),
+            Self::Login => {
+                let lacks_leader =
+                    node.inability().is_some_and(|state| state.cause == InabilityCause::NoLeader);
+                let keeps_coming_back = |peer: &Peer| peer.returns().logs_in(Instant::now());
+                let is_served_locally = lacks_leader && peer.is_none_or(keeps_coming_back);
+                (!is_served_locally).then(|| brief_wait(node))
+            }
+            Self::Unchanged | Self::Write | Self::KeepAlive => None,
+        }
+    }
+
+    /// Whether the call may begin although it requires a leader and there is none.
+    ///
+    /// The Go client requires a leader on every keepalive stream, and `no leader` makes it give up some
+    /// leases. If this member ended the client's stream early, the new stream must not get that error any
+    /// sooner than the old one would have.
+    pub(super) fn excuses_missing_leader(self, member: &Member) -> bool {
+        let node = &member.node;
+        self == Self::KeepAlive
+            && node.inability().is_some_and(|state| state.since.elapsed() < leaderless_limit(node))
+    }
+}
+
+/// Whether this member sends a client that uses `library` elsewhere.
+pub(crate) fn applies_to(member: &Member, library: Library) -> bool {
+    library == Library::EtcdClient && member.failover.is_enabled()
+}
+
+impl Call {
     /// Lets a write of the Go client reach its handler, unless this member stays unable to serve for
     /// [`brief_wait`].
     pub(crate) async fn hold_write(&self) -> Result<(), ClientError> {
@@ -173,8 +228,8 @@ impl ServiceContext {
         let mut states = self.node.inability_changes();
         let recovery = async { drop(states.wait_for(Option::is_none).await) };
         // Boxed, so that the future of every other write stays small.
-        let held = Box::pin(timeout(brief_wait(&self.node), recovery));
-        held.await.map_err(|_| self.shared.failover.turn_away_call())
+        let held = Box::pin(tokio::time::timeout(brief_wait(&self.node), recovery));
+        held.await.map_err(|_| self.failover.turn_away_call())
     }
 
     /// Runs `waiting`, a step that needs the leader and has no effect. If the caller can try another member,
@@ -190,7 +245,7 @@ impl ServiceContext {
         tokio::select! {
             biased;
             result = waiting => result.map_err(Into::into),
-            Some(_) = OptionFuture::from(turned_away) => Err(self.shared.failover.turn_away_call()),
+            Some(_) = OptionFuture::from(turned_away) => Err(self.failover.turn_away_call()),
         }
     }
 }

@@ -5,7 +5,6 @@
 //! the quorum changes nothing, as in etcd: all members would report it, and such a client would lose
 //! serializable reads too.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -15,7 +14,7 @@ use kelson_proto::health::{HealthCheckRequest, HealthCheckResponse, HealthListRe
 use kelson_raft::node::Node;
 use kelson_shared::rpc::errors::ClientError;
 
-use super::ServiceContext;
+use super::{Call, Member};
 
 /// Time between two checks for a Watch stream. A stall takes longer than this to be detected.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,39 +30,36 @@ fn status(node: &Node) -> ServingStatus {
 
 /// Whether the named service serves.
 pub(crate) async fn check(
-    context: &ServiceContext,
+    member: &Member,
     request: HealthCheckRequest,
 ) -> Result<HealthCheckResponse, ClientError> {
     if request.service.is_empty() {
-        Ok(reply(status(&context.node)))
+        Ok(reply(status(&member.node)))
     } else {
         Err(ClientError::UnknownService)
     }
 }
 
 /// Lists every service with its status.
-pub(crate) async fn list(
-    context: &ServiceContext,
-    _: HealthListRequest,
-) -> Result<HealthListResponse, ClientError> {
-    let statuses = [(String::new(), reply(status(&context.node)))].into();
+pub(crate) async fn list(member: &Member, _: HealthListRequest) -> Result<HealthListResponse, ClientError> {
+    let statuses = [(String::new(), reply(status(&member.node)))].into();
     Ok(HealthListResponse { statuses })
 }
 
 /// Streams whether the named service serves: immediately, and at each change. The stream never ends.
 pub(crate) async fn watch(
-    context: Arc<ServiceContext>,
+    call: Call,
     request: HealthCheckRequest,
 ) -> Result<BoxStream<'static, Result<HealthCheckResponse, ClientError>>, ClientError> {
     if !request.service.is_empty() {
         let unknown = stream::iter([Ok(reply(ServingStatus::ServiceUnknown))]);
         return Ok(unknown.chain(stream::pending()).boxed());
     }
-    let changes = stream::unfold((context, None), |(context, sent)| async move {
+    let changes = stream::unfold((call, None), |(call, sent)| async move {
         loop {
-            let status = status(&context.node);
+            let status = status(&call.node);
             if sent != Some(status) {
-                return Some((Ok(reply(status)), (context, Some(status))));
+                return Some((Ok(reply(status)), (call, Some(status))));
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
         }

@@ -1,6 +1,5 @@
 //! The Lease service: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,8 +16,9 @@ use kelson_storage::limits::LEASE_TTL_SECONDS_MAX;
 use kelson_storage::store::outcome::Applied;
 use tokio::sync::oneshot;
 
-use super::{ServiceContext, quota};
+use super::{Call, checks, quota};
 use crate::lease::BATCH_LEASES_MAX;
+use crate::rpc::Rpc;
 use crate::security::auth::Identity;
 
 /// Maximum number of keepalives in flight on one stream. After a change of the leader, each may wait for the
@@ -33,19 +33,19 @@ const OVERTAKE_AFTER: Duration = Duration::from_millis(500);
 
 /// Creates a lease.
 pub(crate) async fn grant(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, ClientError> {
-    quota::admit(context, quota::LEASE_COST_BYTES).await?;
+    checks::check_space(call, quota::LEASE_COST_BYTES).await?;
     if request.ttl > LEASE_TTL_SECONDS_MAX {
         return Err(ClientError::LeaseTtlTooLarge);
     }
-    let ttl = request.ttl.max(minimum_ttl(context.node.election_timeout()));
+    let ttl = request.ttl.max(minimum_ttl(call.node.election_timeout()));
     if request.id != 0 {
-        return grant_as(context, request.id, ttl).await;
+        return grant_as(call, request.id, ttl).await;
     }
     loop {
-        match grant_as(context, context.new_lease_id(), ttl).await {
+        match grant_as(call, call.new_lease_id(), ttl).await {
             // Another member drew the same number at the same time.
             Err(ClientError::LeaseExist) => {}
             granted => return granted,
@@ -53,12 +53,8 @@ pub(crate) async fn grant(
     }
 }
 
-async fn grant_as(
-    context: &ServiceContext,
-    id: i64,
-    ttl: i64,
-) -> Result<pb::LeaseGrantResponse, ClientError> {
-    match context.propose(Command::LeaseGrant { id, ttl }).await? {
+async fn grant_as(call: &Call, id: i64, ttl: i64) -> Result<pb::LeaseGrantResponse, ClientError> {
+    match call.propose(Command::LeaseGrant { id, ttl }).await? {
         (header, Applied::LeaseGrant { id, ttl }) => {
             Ok(pb::LeaseGrantResponse { header: Some(header), id, ttl, error: String::new() })
         }
@@ -68,11 +64,11 @@ async fn grant_as(
 
 /// Ends a lease and deletes its keys.
 pub(crate) async fn revoke(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, ClientError> {
     let revoke = Command::LeaseRevoke { id: request.id, expiry_term: None };
-    match context.propose(revoke).await? {
+    match call.propose(revoke).await? {
         (header, Applied::LeaseRevoke) => Ok(pb::LeaseRevokeResponse { header: Some(header) }),
         (_, other) => Err(convert::unexpected(&other)),
     }
@@ -81,21 +77,21 @@ pub(crate) async fn revoke(
 /// Renews leases until the client closes its side, with one response per request. Responses are in order,
 /// unless one is held up for long. A lease that is gone gets TTL 0; any other failure ends the stream.
 pub(crate) fn keep_alive(
-    context: Arc<ServiceContext>,
+    call: Call,
     requests: impl Stream<Item = Result<pb::LeaseKeepAliveRequest, ClientError>> + Send + 'static,
 ) -> BoxStream<'static, Result<pb::LeaseKeepAliveResponse, ClientError>> {
     let renew = move |request: Result<pb::LeaseKeepAliveRequest, ClientError>| {
-        let context = context.clone();
+        let call = call.clone();
         async move {
             let request = request?;
             let id = request.id;
-            let _span = context.caller.span.operation("", &request);
-            if context.reader().is_auth_enabled() {
-                Box::pin(check_renewal(&context, request)).await?;
+            let _span = call.caller.span.operation("", &request);
+            if call.reader().is_auth_enabled() {
+                Box::pin(check_renewal(&call, request)).await?;
             }
             // Taken before the renewal, so that its revision is no later than that point.
-            let header = context.header_now();
-            let answer = context.leases.keep_alive(id).await?;
+            let header = call.header_now();
+            let answer = call.leases.keep_alive(id).await?;
             Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl: answer.ttl })
         }
     };
@@ -117,15 +113,11 @@ pub(crate) fn keep_alive(
 }
 
 /// Requires WRITE on every key of the lease, as this member knows them.
-async fn check_renewal(
-    context: &ServiceContext,
-    request: pb::LeaseKeepAliveRequest,
-) -> Result<(), ClientError> {
+async fn check_renewal(call: &Call, request: pb::LeaseKeepAliveRequest) -> Result<(), ClientError> {
     let decide = |_: &Auth, identity: &Identity| {
-        Ok(context.reader().authorize_lease(identity.actor.as_ref(), request.id)?)
+        Ok(call.reader().authorize_lease(identity.actor.as_ref(), request.id)?)
     };
-    let rpc = "/etcdserverpb.Lease/LeaseKeepAlive";
-    context.judge_message(rpc, &request, false, decide).await.1
+    call.judge_message(Rpc::LeaseKeepAlive, &request, false, decide).await.1
 }
 
 /// Requires READ on each of `keys`. As in etcd, any user name will do if there is none.
@@ -141,14 +133,14 @@ fn check_readable(auth: &Auth, actor: Option<&Actor>, keys: &[Bytes]) -> Result<
 /// them all. Unlike in etcd, the keys are sorted, and the time is never negative between a lease's expiry and
 /// its revocation.
 pub(crate) async fn time_to_live(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
-    let asking = context.leases.time_to_live(request.id, request.keys);
-    let answer = context.unless_unable(asking).await?;
-    check_readable(&context.reader().auth(), context.actor(), &answer.keys)?;
+    let asking = call.leases.time_to_live(request.id, request.keys);
+    let answer = call.unless_unable(asking).await?;
+    check_readable(&call.reader().auth(), call.actor(), &answer.keys)?;
     Ok(pb::LeaseTimeToLiveResponse {
-        header: Some(context.header_now()),
+        header: Some(call.header_now()),
         id: request.id,
         ttl: answer.ttl_left,
         granted_ttl: answer.granted_ttl,
@@ -158,20 +150,20 @@ pub(crate) async fn time_to_live(
 
 /// Lists the leases this member knows, for a caller who may read the keys of all of them.
 pub(crate) async fn leases(
-    context: &ServiceContext,
+    call: &Call,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, ClientError> {
-    super::superseded::check(&context.node)?;
-    let ids = context.leases.leases_ordered();
-    let auth = context.reader().auth();
-    if auth.check_root(context.actor()).is_err() {
-        let (reader, actor, ids) = (context.reader().clone(), context.actor().cloned(), ids.clone());
+    super::superseded::check(&call.node)?;
+    let ids = call.leases.leases_ordered();
+    let auth = call.reader().auth();
+    if auth.check_root(call.actor()).is_err() {
+        let (reader, actor, ids) = (call.reader().clone(), call.actor().cloned(), ids.clone());
         let check =
             move |id| check_readable(&auth, actor.as_ref(), &reader.lease_keys(id).unwrap_or_default());
-        context.long_read(move || Ok(ids.into_iter().try_for_each(check)?)).await?;
+        call.long_read(move || Ok(ids.into_iter().try_for_each(check)?)).await?;
     }
     Ok(pb::LeaseLeasesResponse {
-        header: Some(context.header_now()),
+        header: Some(call.header_now()),
         leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
     })
 }

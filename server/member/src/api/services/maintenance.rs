@@ -10,30 +10,27 @@ use kelson_storage::command::{AlarmAction, AlarmKind, Command};
 use kelson_storage::store::outcome::Applied;
 use tokio::time::Instant;
 
-use super::ServiceContext;
+use super::Call;
 pub(crate) use super::downgrade::downgrade;
 
 /// What this member knows about itself and the cluster. Answered by learners and without a leader, too.
-pub(crate) async fn status(
-    context: &ServiceContext,
-    _: pb::StatusRequest,
-) -> Result<pb::StatusResponse, ClientError> {
-    let node = context.node.status();
-    let size = context.reader().size();
+pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse, ClientError> {
+    let node = call.node.status();
+    let size = call.reader().size();
     Ok(pb::StatusResponse {
-        header: Some(context.header_now()),
+        header: Some(call.header_now()),
         version: SERVER_VERSION.to_owned(),
         db_size: size.allocated.cast_signed(),
         db_size_in_use: size.in_use.cast_signed(),
-        db_size_quota: context.quota_flag_or_default(),
+        db_size_quota: call.quota_flag_or_default(),
         leader: node.leader,
         raft_index: node.committed,
         raft_term: node.term,
         raft_applied_index: node.applied,
-        errors: status_errors(&node, &context.reader().alarms()),
+        errors: status_errors(&node, &call.reader().alarms()),
         is_learner: node.is_learner,
-        storage_version: super::downgrade::storage_version(context.reader()).to_owned(),
-        downgrade_info: Some(super::downgrade::info(context.reader())),
+        storage_version: super::downgrade::storage_version(call.reader()).to_owned(),
+        downgrade_info: Some(super::downgrade::info(call.reader())),
     })
 }
 
@@ -55,20 +52,17 @@ fn status_errors(node: &NodeStatus, alarms: &[(u64, AlarmKind)]) -> Vec<String> 
 }
 
 /// Lists alarms, or raises or clears them, which takes the root role.
-pub(crate) async fn alarm(
-    context: &ServiceContext,
-    request: pb::AlarmRequest,
-) -> Result<pb::AlarmResponse, ClientError> {
+pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, ClientError> {
     let action = convert::alarm_action(request.action)?;
     let alarm = convert::alarm_kind(request.alarm)?;
     if action != AlarmAction::Get {
-        context.reader().auth().check_root(context.actor())?;
+        call.reader().auth().check_root(call.actor())?;
     }
     if action == AlarmAction::Activate && alarm == AlarmKind::None {
-        return Ok(convert::alarm_reply(context.header_now(), Vec::new()));
+        return Ok(convert::alarm_reply(call.header_now(), Vec::new()));
     }
     let command = Command::Alarm { action, member: request.member_id, alarm };
-    match context.propose(command).await? {
+    match call.propose(command).await? {
         (header, Applied::Alarm(alarms)) => Ok(convert::alarm_reply(header, alarms)),
         (_, other) => Err(convert::unexpected(&other)),
     }
@@ -77,13 +71,13 @@ pub(crate) async fn alarm(
 /// Completes pending compaction at full speed and returns once its space is free on this member, so that a
 /// put fits below the quota right afterwards. Reads and writes are served meanwhile.
 pub(crate) async fn defragment(
-    context: &ServiceContext,
+    call: &Call,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, ClientError> {
-    let node = &context.node;
+    let node = &call.node;
     // Another member may have acknowledged a compaction that this one has yet to apply. Catching up is best
     // effort, because Defragment is a local operation and needs no quorum.
-    context.try_to_catch_up().await;
+    call.try_to_catch_up().await;
     if !node.reclaim_space().await {
         return Err(ClientError::Stopped);
     }
@@ -91,39 +85,36 @@ pub(crate) async fn defragment(
 }
 
 /// A digest of the live state, equal on members that have applied the same commands. Not etcd's number.
-pub(crate) async fn hash(
-    context: &ServiceContext,
-    _: pb::HashRequest,
-) -> Result<pb::HashResponse, ClientError> {
+pub(crate) async fn hash(call: &Call, _: pb::HashRequest) -> Result<pb::HashResponse, ClientError> {
     let began = Instant::now();
-    let reader = context.reader().clone();
+    let reader = call.reader().clone();
     // It waits for the entry that is being applied.
-    let (_, digest) = context.long_read(move || Ok(reader.rolling_hash())).await?;
-    context.requests.hash.observe(began.elapsed());
+    let (_, digest) = call.long_read(move || Ok(reader.rolling_hash())).await?;
+    call.requests.hash.observe(began.elapsed());
     let (high, low) = (digest >> 32, digest & u64::from(u32::MAX));
     Ok(pb::HashResponse {
-        header: Some(context.header_now()),
+        header: Some(call.header_now()),
         hash: u32::try_from(high ^ low).expect("both halves fit 32 bits"),
     })
 }
 
 /// etcd's digest of all history up to a revision. Reads everything, so it runs beside the runtime.
 pub(crate) async fn hash_kv(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::HashKvRequest,
 ) -> Result<pb::HashKvResponse, ClientError> {
-    let reader = context.reader().clone();
+    let reader = call.reader().clone();
     let began = Instant::now();
     // The channel closes if the client leaves, because this future is then dropped.
     let (caller, _waits) = tokio::sync::oneshot::channel::<()>();
-    let hashing = context.long_read(move || match reader.hash_before_compaction(request.revision) {
+    let hashing = call.long_read(move || match reader.hash_before_compaction(request.revision) {
         Some(remembered) => Ok(Some(remembered)),
         None => reader.hash_kv_while(request.revision, &|| !caller.is_closed()),
     });
     let hashed = hashing.await?.expect("the caller is still waiting");
-    context.requests.hash_kv.observe(began.elapsed());
+    call.requests.hash_kv.observe(began.elapsed());
     Ok(pb::HashKvResponse {
-        header: Some(context.header_at(hashed.revision)),
+        header: Some(call.header_at(hashed.revision)),
         hash: hashed.hash,
         compact_revision: hashed.compact_revision,
         hash_revision: hashed.hash_revision.cast_signed(),
@@ -132,16 +123,16 @@ pub(crate) async fn hash_kv(
 
 /// Hands leadership to another voter and waits until it has it. Only the leader does this.
 pub(crate) async fn move_leader(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, ClientError> {
-    let node = context.node.status();
+    let node = call.node.status();
     if !node.is_leader() {
         return Err(ClientError::NotLeader);
     }
     // A transfer to the leader itself changes nothing, except that priorities then leave it in place for a
     // while.
-    context.node.transfer_leader(request.target_id).await?;
+    call.node.transfer_leader(request.target_id).await?;
     Ok(pb::MoveLeaderResponse { header: None })
 }
 

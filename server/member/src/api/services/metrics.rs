@@ -3,97 +3,24 @@
 use std::time::Duration;
 
 use kelson_raft::metrics::Histogram;
-use kelson_storage::command::{Command, Operation};
+use kelson_storage::command::Operation;
 
-/// A coarse class of request, under etcd's name (`getRequestType`). It cannot gain variants, so commands are
-/// measured by their [`Operation`].
+/// A request that is not a command, in the order of [`OTHER_LABELS`]. Commands are measured by their
+/// [`Operation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestKind {
+pub(crate) enum RequestKind {
     /// A read of a range.
     Range,
     /// A transaction that only reads.
     ReadonlyTxn,
-    /// A write of one key.
-    Put,
-    /// A deletion.
-    DeleteRange,
-    /// A transaction that may write.
-    Txn,
-    /// A compaction.
-    Compaction,
-    /// A new lease.
-    LeaseGrant,
-    /// The end of a lease that a client wants.
-    LeaseRevoke,
-    /// Alarms.
-    Alarm,
-    /// A member tells its name.
-    ClusterMemberAttrSet,
-    /// The cluster's version.
-    ClusterVersionSet,
-    /// Any other request.
-    Unknown,
 }
 
-impl RequestKind {
-    /// All of them, in the order of declaration.
-    pub const ALL: [Self; 12] = [
-        Self::Range,
-        Self::ReadonlyTxn,
-        Self::Put,
-        Self::DeleteRange,
-        Self::Txn,
-        Self::Compaction,
-        Self::LeaseGrant,
-        Self::LeaseRevoke,
-        Self::Alarm,
-        Self::ClusterMemberAttrSet,
-        Self::ClusterVersionSet,
-        Self::Unknown,
-    ];
-
-    /// The kind of a command.
-    pub fn of(command: &Command) -> Self {
-        match command.inner() {
-            Command::Put(_) => Self::Put,
-            Command::DeleteRange(_) => Self::DeleteRange,
-            Command::Txn(_) => Self::Txn,
-            Command::Compact { .. } => Self::Compaction,
-            Command::LeaseGrant { .. } => Self::LeaseGrant,
-            Command::LeaseRevoke { .. } => Self::LeaseRevoke,
-            Command::Alarm { .. } | Command::QuotaExceeded { .. } => Self::Alarm,
-            Command::PublishMember { .. } => Self::ClusterMemberAttrSet,
-            Command::ClusterVersion { .. } => Self::ClusterVersionSet,
-            _ => Self::Unknown,
-        }
-    }
-
-    /// Returns the index of its histograms in [`RequestMeters`].
-    fn row(self) -> usize {
-        let operation = match self {
-            Self::Range => return 0,
-            Self::ReadonlyTxn => return 1,
-            Self::Unknown => return 2,
-            Self::Put => Operation::Put,
-            Self::DeleteRange => Operation::DeleteRange,
-            Self::Txn => Operation::Txn,
-            Self::Compaction => Operation::Compaction,
-            Self::LeaseGrant => Operation::LeaseGrant,
-            Self::LeaseRevoke => Operation::LeaseRevoke,
-            Self::Alarm => Operation::Alarm,
-            Self::ClusterMemberAttrSet => Operation::ClusterMemberAttrSet,
-            Self::ClusterVersionSet => Operation::ClusterVersionSet,
-        };
-        OTHER_LABELS.len() + operation as usize
-    }
-}
-
-/// The labels of the requests that are no commands.
+/// The labels of the requests that are not commands. Source: etcd's `getRequestType`.
 const OTHER_LABELS: [&str; 3] = ["Range", "ReadonlyTxn", "Unknown"];
 
 /// A histogram for what failed, and one for what succeeded.
 #[derive(Debug)]
-pub struct ByFate([Histogram; 2]);
+pub(crate) struct ByFate([Histogram; 2]);
 
 impl ByFate {
     fn new(first: Duration, count: u32) -> Self {
@@ -101,19 +28,19 @@ impl ByFate {
     }
 
     /// Something took `length`.
-    pub fn observe(&self, succeeded: bool, length: Duration) {
+    pub(crate) fn observe(&self, succeeded: bool, length: Duration) {
         self.0[usize::from(succeeded)].observe(length);
     }
 
     /// Both, with the label that etcd gives them.
-    pub fn labelled(&self) -> [(&'static str, &Histogram); 2] {
+    pub(crate) fn labelled(&self) -> [(&'static str, &Histogram); 2] {
         [("false", &self.0[0]), ("true", &self.0[1])]
     }
 }
 
 /// The duration histograms of this member's requests.
 #[derive(Debug)]
-pub struct RequestMeters {
+pub(crate) struct RequestMeters {
     /// From the request's arrival at the store to its answer; for [`OTHER_LABELS`], then for each
     /// [`Operation`].
     requests: Vec<ByFate>,
@@ -141,13 +68,8 @@ impl Default for RequestMeters {
 
 impl RequestMeters {
     /// A request of `kind` took `length`.
-    pub fn observe(&self, kind: RequestKind, succeeded: bool, length: Duration) {
-        self.requests[kind.row()].observe(succeeded, length);
-    }
-
-    /// All kinds with what is known of them.
-    pub fn requests(&self) -> impl Iterator<Item = (RequestKind, &ByFate)> {
-        RequestKind::ALL.into_iter().map(|kind| (kind, &self.requests[kind.row()]))
+    pub(crate) fn observe(&self, kind: RequestKind, succeeded: bool, length: Duration) {
+        self.requests[kind as usize].observe(succeeded, length);
     }
 
     /// Records that a command took `length`.
@@ -174,16 +96,17 @@ mod tests {
     #[test]
     fn each_kind_and_fate_is_counted_apart() {
         let meters = RequestMeters::default();
-        for (number, kind) in RequestKind::ALL.into_iter().enumerate() {
-            for _ in 0..=number {
-                meters.observe(kind, number % 2 == 0, Duration::from_millis(3));
-            }
-        }
-        for (number, (kind, fates)) in meters.requests().enumerate() {
-            assert_eq!(kind, RequestKind::ALL[number]);
-            let counts = fates.labelled().map(|(_, histogram)| histogram.cumulative().1);
-            let count = number as u64 + 1;
-            assert_eq!(counts, if number % 2 == 0 { [0, count] } else { [count, 0] });
+        let length = Duration::from_millis(3);
+        meters.observe(RequestKind::Range, true, length);
+        meters.observe(RequestKind::ReadonlyTxn, false, length);
+        meters.observe_command(Operation::Put, true, length);
+        for (label, fates) in meters.labelled() {
+            let expected = match label {
+                "Range" | "Put" => [0, 1],
+                "ReadonlyTxn" => [1, 0],
+                _ => [0, 0],
+            };
+            assert_eq!(fates.labelled().map(|(_, histogram)| histogram.cumulative().1), expected, "{label}");
         }
     }
 }

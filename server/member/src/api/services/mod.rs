@@ -1,22 +1,26 @@
 //! The RPC handlers: one module per gRPC service, of plain async functions from request to response message.
 //!
-//! Handlers take a [`ServiceContext`] and need no connection, so the simulation calls them directly.
-//! [`crate::api::router`] selects the handler for a path, and [`crate::rpc::grpc`] does the framing.
-//! `access.rs` identifies the caller, `failover.rs` sends it elsewhere if this member cannot serve,
-//! `write_queue.rs` admits writes fairly, [`quota`] enforces the backend quota, `near_quota` compacts before
-//! that is reached, `prefix_quota` limits single prefixes, and [`metrics`] records request durations.
+//! A handler takes a [`Call`], which is the [`Member`] together with a caller. [`crate::api::router`] selects
+//! the handler of an RPC, and [`crate::rpc::grpc`] does the framing.
+//!
+//! [`checks`] runs, in their order, all checks that precede a write. They are implemented by [`admission`],
+//! [`failover`], [`quota`], [`prefix_quota`], `write_pace.rs` and `write_queue.rs`. [`near_quota`] compacts
+//! before the quota is reached, and [`metrics`] records request durations.
 
-pub(crate) mod access;
+mod access;
+pub(crate) mod admission;
 pub(crate) mod auth;
+mod call;
+pub(crate) mod checks;
 pub(crate) mod cluster;
 pub(crate) mod concurrency;
-mod context;
 pub(crate) mod downgrade;
 pub(crate) mod failover;
 pub(crate) mod health;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod maintenance;
+mod member;
 pub(crate) mod metrics;
 pub(crate) mod near_quota;
 pub(crate) mod other_members;
@@ -31,7 +35,8 @@ pub(crate) mod watch_move;
 mod write_pace;
 mod write_queue;
 
-pub use self::context::{Limits, ServiceContext};
+pub use self::call::Call;
+pub use self::member::{Limits, Member};
 
 /// Bytes that a client message may have beyond `max_request_bytes`. Source: etcd's `grpcOverheadBytes`.
 pub(crate) const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;

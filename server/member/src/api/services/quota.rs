@@ -24,7 +24,7 @@ use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
 use kelson_storage::feature_level::FeatureLevel;
 
-use super::{ServiceContext, volumes};
+use super::{Call, Member, volumes};
 
 /// What a put costs besides key and value, in bytes. Source: etcd `kvOverhead`.
 const PUT_OVERHEAD_BYTES: u64 = 256;
@@ -53,23 +53,16 @@ fn branch_cost(ops: &[pb::RequestOp]) -> u64 {
         .sum()
 }
 
-/// Refuses what would not fit, and raises the alarm unless this member is a replica. What costs nothing
-/// always fits.
-pub(super) async fn admit(context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
-    if cost == 0 {
-        return Ok(());
-    }
-    if context.node.write_bytes_per_second().is_some() {
-        Box::pin(context.shared.write_pace.wait(context, cost)).await?;
-    }
-    let Some(quota) = context.quota_bytes() else {
+/// Refuses what would not fit, and raises the alarm unless this member is a replica.
+pub(super) async fn admit(call: &Call, cost: u64) -> Result<(), ClientError> {
+    let Some(quota) = call.quota_bytes() else {
         return Ok(());
     };
-    if context.reader().projected_in_use() + cost < quota || counted_bytes(context) + cost < quota {
+    if call.reader().projected_in_use() + cost < quota || counted_bytes(call) + cost < quota {
         return Ok(());
     }
-    if !context.node.is_replica() {
-        raise_alarm(context, "database quota exceeded").await;
+    if !call.node.is_replica() {
+        raise_alarm(call, "database quota exceeded").await;
     }
     Err(ClientError::NoSpace)
 }
@@ -86,11 +79,11 @@ pub(super) struct KeptTombstones {
 /// A compaction keeps the tombstones of its own revision, and only a write creates a later one. If the last
 /// write has deleted many keys, their tombstones could therefore refuse for good the very write that lets
 /// them go. So they do not count.
-fn counted_bytes(context: &ServiceContext) -> u64 {
-    let reader = context.reader();
+fn counted_bytes(call: &Call) -> u64 {
+    let reader = call.reader();
     let finished = reader.compacted().filter(|revision| reader.compaction_finished(*revision));
     let in_use = reader.projected_in_use();
-    let mut kept = context.shared.kept_tombstones.lock();
+    let mut kept = call.kept_tombstones.lock();
     if let Some(revision) = finished {
         let bytes = in_use.saturating_sub(*reader.live_in_use().end());
         // The revision is read last, so that both sizes are of it.
@@ -149,67 +142,68 @@ impl ManualAlarms {
 }
 
 /// Returns the members whose NOSPACE alarm has no recorded cause, or `None` while causes are not recorded.
-fn unrecorded_alarms(context: &ServiceContext) -> Option<BTreeSet<u64>> {
+fn unrecorded_alarms(call: &Call) -> Option<BTreeSet<u64>> {
     // In this order, so that an alarm which a quota raises between the two reads is not among them.
-    let (alarms, recorded) = (context.reader().alarms(), context.reader().quota_alarms());
+    let (alarms, recorded) = (call.reader().alarms(), call.reader().quota_alarms());
     let unrecorded = alarms.into_iter().filter_map(|(member, kind)| {
         (kind == AlarmKind::NoSpace && !recorded.contains(&member)).then_some(member)
     });
-    let records_causes = context.reader().feature_level() >= FeatureLevel::BASELINE;
+    let records_causes = call.reader().feature_level() >= FeatureLevel::BASELINE;
     records_causes.then(|| unrecorded.collect())
 }
 
 /// Raises the NOSPACE alarm when the disks of a quorum are full, and clears the alarms that members have
 /// raised once there is room, for as long as it is run.
-pub(crate) async fn watch(context: Arc<ServiceContext>) {
-    context.node.set_quota(context.quota_bytes());
-    tokio::join!(biased; watch_disks(&context), clear_alarms(context.clone()));
+pub(crate) async fn watch(member: Arc<Member>) {
+    let call = Call::anonymous(member);
+    call.node.set_quota(call.quota_bytes());
+    tokio::join!(biased; watch_disks(&call), clear_alarms(&call));
 }
 
-async fn watch_disks(context: &ServiceContext) {
+async fn watch_disks(call: &Call) {
     let mut warned = Vec::new();
     loop {
-        volumes::log_new_warnings(context, &mut warned);
-        let decision = context.node.next_space_decision().await;
+        volumes::log_new_warnings(call, &mut warned);
+        let decision = call.node.next_space_decision().await;
         // Only the leader knows which voters a commit needs. A follower may merely be cut off from one of
         // them.
-        if decision.disks_are_full && context.node.status().is_leader() {
-            raise_alarm(context, "the disk of a voter that the quorum needs is full").await;
+        if decision.disks_are_full && call.node.status().is_leader() {
+            raise_alarm(call, "the disk of a voter that the quorum needs is full").await;
         }
     }
 }
 
-async fn clear_alarms(context: Arc<ServiceContext>) {
+async fn clear_alarms(call: &Call) {
     let mut easings = BTreeMap::<u64, Easing>::new();
     let mut manual = ManualAlarms::default();
-    manual.update(unrecorded_alarms(&context));
+    manual.update(unrecorded_alarms(call));
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         // Every member must note the tombstones while the alarm stands, or its own quota would raise the
         // alarm again.
-        counted_bytes(&context);
-        manual.update(unrecorded_alarms(&context));
-        let mut members = alarms_to_judge(&context);
+        counted_bytes(call);
+        manual.update(unrecorded_alarms(call));
+        let mut members = alarms_to_judge(call);
         members.retain(|member| !manual.members.contains(member));
         easings.retain(|member, _| members.contains(member));
-        if !members.contains(&context.node.id()) {
-            context.shared.quota_used_up.store(false, Ordering::Relaxed);
+        if !members.contains(&call.node.id()) {
+            call.quota_used_up.store(false, Ordering::Relaxed);
         }
         for member in members {
-            judge(&context, member, easings.entry(member).or_default()).await;
+            judge(call, member, easings.entry(member).or_default()).await;
         }
     }
 }
 
 /// Returns the members with a NOSPACE alarm that this one is responsible for. A member that runs judges its
 /// own, because quotas can differ.
-fn alarms_to_judge(context: &ServiceContext) -> Vec<u64> {
-    let node = &context.node;
+fn alarms_to_judge(call: &Call) -> Vec<u64> {
+    let node = &call.node;
     let is_leader = node.status().is_leader();
     let is_stalled = |member| node.health(member).is_some_and(|health| health.stall.is_some());
     let is_absent =
-        |member| context.reader().is_removed(member) || !node.is_connected_to(member) || is_stalled(member);
-    let alarms = context.reader().alarms().into_iter();
+        |member| call.reader().is_removed(member) || !node.is_connected_to(member) || is_stalled(member);
+    let alarms = call.reader().alarms().into_iter();
     alarms
         .filter_map(|(member, kind)| (kind == AlarmKind::NoSpace).then_some(member))
         .filter(|member| *member == node.id() || (is_leader && is_absent(*member)))
@@ -217,39 +211,39 @@ fn alarms_to_judge(context: &ServiceContext) -> Vec<u64> {
 }
 
 /// Clears the alarm of `member` if it is due, and otherwise records its cause if that has become known.
-async fn judge(context: &ServiceContext, member: u64, easing: &mut Easing) {
-    let reader = context.reader();
+async fn judge(call: &Call, member: u64, easing: &mut Easing) {
+    let reader = call.reader();
     let is_recorded = reader.quota_alarms().contains(&member);
-    let has_refused = member == context.node.id() && context.shared.quota_used_up.load(Ordering::Relaxed);
-    let (in_use_bytes, quota) = (counted_bytes(context), context.quota_bytes());
+    let has_refused = member == call.node.id() && call.quota_used_up.load(Ordering::Relaxed);
+    let (in_use_bytes, quota) = (counted_bytes(call), call.quota_bytes());
     let is_from_quota = is_recorded || has_refused;
-    if context.node.space_decision().disks_are_full {
+    if call.node.space_decision().disks_are_full {
         easing.looks = 0;
     } else if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
         tracing::info!(
             in_use_bytes,
-            quota_bytes = context.quota_flag_or_default(),
+            quota_bytes = call.quota_flag_or_default(),
             "member-id" = format_args!("{member:x}"),
             "database size is below the quota, clearing alarm"
         );
         let (action, alarm) = (AlarmAction::Deactivate, AlarmKind::NoSpace);
-        propose(context, Command::Alarm { action, member, alarm }).await;
+        propose(call, Command::Alarm { action, member, alarm }).await;
     } else if easing.used_up && !is_recorded {
-        propose(context, Command::QuotaExceeded { member }).await;
+        propose(call, Command::QuotaExceeded { member }).await;
     }
 }
 
-async fn raise_alarm(context: &ServiceContext, cause: &str) {
-    context.shared.quota_used_up.store(true, Ordering::Relaxed);
-    let member = context.node.id();
-    if !context.reader().alarms().contains(&(member, AlarmKind::NoSpace)) {
-        tracing::warn!(quota_bytes = context.quota_bytes(), "{cause}, raising alarm");
-        propose(context, Command::QuotaExceeded { member }).await;
+async fn raise_alarm(call: &Call, cause: &str) {
+    call.quota_used_up.store(true, Ordering::Relaxed);
+    let member = call.node.id();
+    if !call.reader().alarms().contains(&(member, AlarmKind::NoSpace)) {
+        tracing::warn!(quota_bytes = call.quota_bytes(), "{cause}, raising alarm");
+        propose(call, Command::QuotaExceeded { member }).await;
     }
 }
 
-async fn propose(context: &ServiceContext, command: Command) {
-    if let Err(error) = context.propose(command.clone()).await {
+async fn propose(call: &Call, command: Command) {
+    if let Err(error) = call.propose(command.clone()).await {
         tracing::warn!(%error, ?command, "failed to update the alarm");
     }
 }

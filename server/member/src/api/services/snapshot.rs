@@ -12,7 +12,7 @@ use kelson_storage::etcd::{DIGEST_BYTES, STORAGE_VERSION};
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-use super::ServiceContext;
+use super::Call;
 use crate::api::activity::Activity;
 use crate::backup::freshness::Freshness;
 use crate::backup::stream::{BLOCK_BYTES, BLOCKS_QUEUED_MAX, SnapshotError, SnapshotStream};
@@ -37,28 +37,27 @@ type Messages = BoxStream<'static, Result<pb::SnapshotResponse, SnapshotError>>;
 /// Starts a snapshot. Returns its messages, and the memory that the response must hold. While
 /// [`SNAPSHOTS_MAX`] others are in flight it waits, since each of them is either read or cut off.
 pub(crate) async fn snapshot(
-    context: Arc<ServiceContext>,
+    call: Call,
     _: pb::SnapshotRequest,
     allows_stale: bool,
 ) -> Result<(BoxStream<'static, Result<pb::SnapshotResponse, ClientError>>, Reservation), ClientError> {
-    let slot = context.shared.snapshots.clone().acquire_owned();
-    let slot = context.waiter().wait_for(slot).await?;
+    let slot = call.snapshots.clone().acquire_owned();
+    let slot = call.waiter().wait_for(slot).await?;
     let slot = slot.expect("the semaphore is never closed");
-    let reservation = context.reserve(STREAM_BYTES).await?;
-    let activity = context.shared.activity.clone();
+    let reservation = call.reserve(STREAM_BYTES).await?;
+    let activity = call.activity.clone();
     let started = async move {
-        let freshness = match Freshness::wait(&context.node).await {
+        let freshness = match Freshness::wait(&call.node).await {
             Ok(Freshness::Stale) | Err(SnapshotError::Behind) if allows_stale => Freshness::Stale,
             Ok(Freshness::Stale) => return Err(client_error(SnapshotError::Stale)),
             outcome => outcome.map_err(client_error)?,
         };
         // A client decides when its stream gets here, so its access may have been withdrawn since the call
         // was admitted.
-        context.reader().auth().check_root(context.actor())?;
-        let estimate = context.reader().size().allocated;
+        call.reader().auth().check_root(call.actor())?;
+        let estimate = call.reader().size().allocated;
         let measured = async move {
-            let snapshot =
-                SnapshotStream::start(&context.node, freshness, context.faults.clone(), slot).await?;
+            let snapshot = SnapshotStream::start(&call.node, freshness, call.faults.clone(), slot).await?;
             Ok::<_, SnapshotError>(messages(snapshot, activity))
         };
         let messages = with_keepalives(measured.into_stream().try_flatten().boxed(), estimate);

@@ -5,7 +5,7 @@ use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_shared::status::problem_kind::ProblemKind;
 use kelson_storage::disk::DiskSpace;
 
-use super::ServiceContext;
+use super::Member;
 
 const MIB: u64 = 1 << 20;
 
@@ -56,8 +56,8 @@ pub(crate) fn warnings(volumes: [Option<DiskSpace>; 2], quota_bytes: Option<u64>
 
 /// Refuses a write while a file of the member is missing. The member would not log it, so the client would
 /// only time out.
-pub(super) fn check_files(context: &ServiceContext) -> Result<(), ClientError> {
-    match context.node.missing_file() {
+pub(super) fn check_files(member: &Member) -> Result<(), ClientError> {
+    match member.node.missing_file() {
         Some(_) => Err(ClientError::other(
             Code::Unavailable,
             "etcdserver: the member's data files were deleted, moved or replaced",
@@ -67,8 +67,8 @@ pub(super) fn check_files(context: &ServiceContext) -> Result<(), ClientError> {
 }
 
 /// Logs the present warnings whose kinds are not in `logged`, and leaves the present kinds there.
-pub(super) fn log_new_warnings(context: &ServiceContext, logged: &mut Vec<ProblemKind>) {
-    let warnings = warnings(context.node.volumes(), context.quota_bytes());
+pub(super) fn log_new_warnings(member: &Member, logged: &mut Vec<ProblemKind>) {
+    let warnings = warnings(member.node.volumes(), member.quota_bytes());
     for Warning { kind, symptom } in warnings.iter().filter(|warning| !logged.contains(&warning.kind)) {
         let remedy = kind.remedy();
         tracing::warn!(symptom, remedy, "a volume may run out of space");

@@ -4,7 +4,6 @@
 //! stops reading responses, its requests are not read either.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
@@ -15,42 +14,36 @@ use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::auth::Auth;
 
-use super::ServiceContext;
+use super::Call;
 use super::access::Verdict;
 use super::watch_move::{Moves, moved_starts, time_to_move};
+use crate::rpc::Rpc;
 use crate::rpc::grpc::repeated::RepeatedField;
 use crate::rpc::woken::when_woken;
 use crate::security::auth::Identity;
 use crate::watch::{Client, Library, REASON_NEW_PASSWORD, WatchRequests, WatchResponses, is_denial};
 
-/// Serves one watch stream. When the client closes its side, its watchers go on.
+/// Serves one watch stream of a client that uses `library`. When the client closes its side, its watchers go
+/// on.
 pub(crate) fn watch(
-    context: Arc<ServiceContext>,
-    requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
-) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
-    watch_of(Library::Other, Moves::Never, context, requests)
-}
-
-/// As [`watch`], for a client that uses `library`.
-pub(crate) fn watch_of(
     library: Library,
     moves: Moves,
-    context: Arc<ServiceContext>,
+    call: Call,
     requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<pb::WatchResponse, ClientError>> {
-    let credentials = context.caller.credentials.as_ref();
+    let credentials = call.caller.credentials.as_ref();
     let peer = credentials.and_then(|credentials| credentials.peer());
     let remote = peer.and_then(|peer| peer.address());
     let client = Client { remote, library };
-    let (hub, responses) = context.watch_hub.open_stream_from(client).split();
-    if let Some(starts) = moved_starts(&context, moves) {
+    let (hub, responses) = call.watch_hub.open_stream_from(client).split();
+    if let Some(starts) = moved_starts(&call, moves) {
         hub.expect_moved(starts);
     }
     Box::pin(WatchSession {
-        may_log_in: library == Library::EtcdClient && !context.reader().is_auth_enabled(),
+        may_log_in: library == Library::EtcdClient && !call.reader().is_auth_enabled(),
         moving: (moves != Moves::Never)
-            .then(|| when_woken(time_to_move(context.clone(), moves, hub.clone()).boxed())),
-        requests: Some(when_woken(forward_requests(context, client, requests, hub).boxed())),
+            .then(|| when_woken(time_to_move(call.clone(), moves, hub.clone()).boxed())),
+        requests: Some(when_woken(forward_requests(call, client, requests, hub).boxed())),
         responses,
         library,
         ended: false,
@@ -68,7 +61,7 @@ pub(crate) fn detach_events(response: &mut pb::WatchResponse) -> RepeatedField {
 ///
 /// Each create request is authorized first. A denial normally cancels only that watcher.
 async fn forward_requests(
-    context: Arc<ServiceContext>,
+    call: Call,
     client: Client,
     mut requests: impl Stream<Item = Result<pb::WatchRequest, ClientError>> + Unpin,
     hub: WatchRequests,
@@ -81,7 +74,7 @@ async fn forward_requests(
             hub.request(request).await.map_err(|_stopped| ClientError::Stopped)?;
             continue;
         };
-        let (actor, permission) = Box::pin(judge_create(&context, &create)).await;
+        let (actor, permission) = Box::pin(judge_create(&call, &create)).await;
         let reuses_stream =
             client.library == Library::EtcdClient || client.is_proxy(create.prev_kv, create.progress_notify);
         let forwarded = match permission {
@@ -102,8 +95,8 @@ async fn forward_requests(
 }
 
 /// Verifies the stream's credentials again, and requires READ on the watched range.
-async fn judge_create(context: &ServiceContext, create: &pb::WatchCreateRequest) -> Verdict {
-    let _span = context.caller.span.operation("", create);
+async fn judge_create(call: &Call, create: &pb::WatchCreateRequest) -> Verdict {
+    let _span = call.caller.span.operation("", create);
     // The hub reads an empty key as the lowest one.
     let key = if create.key.is_empty() { &[0][..] } else { &create.key };
     let decide = |auth: &Auth, identity: &Identity| {
@@ -112,7 +105,7 @@ async fn judge_create(context: &ServiceContext, create: &pb::WatchCreateRequest)
         }
         Ok(auth.rights(identity.actor.as_ref())?.read(key, &create.range_end)?)
     };
-    context.judge_message("/etcdserverpb.Watch/Watch", create, true, decide).await
+    call.judge_message(Rpc::Watch, create, true, decide).await
 }
 
 /// Returns the error that makes etcd's Go client and its proxy resume their watchers on a new stream.

@@ -35,7 +35,6 @@
 //! the other member recovers before the watcher has caught up.
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kelson_raft::health::EXCHANGE_EVERY;
@@ -43,7 +42,7 @@ use kelson_raft::node::{Inability, InabilityCause, Node, PeerStatus};
 use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
-use super::ServiceContext;
+use super::Call;
 use super::failover::{leaderless_limit, unable_until};
 use super::other_members::{ELECTION_TIMEOUTS, may_serve_instead};
 use crate::watch::WatchRequests;
@@ -71,13 +70,9 @@ pub(crate) enum Moves {
 
 /// Resolves with the error that makes the client take the watchers of `stream` elsewhere. The stream must
 /// have just been opened.
-pub(super) async fn time_to_move(
-    context: Arc<ServiceContext>,
-    moves: Moves,
-    stream: WatchRequests,
-) -> ClientError {
-    let (node, opened) = (&context.node, Instant::now());
-    let peer = context.caller.credentials.as_ref().and_then(|credentials| credentials.peer());
+pub(super) async fn time_to_move(call: Call, moves: Moves, stream: WatchRequests) -> ClientError {
+    let (node, opened) = (&call.node, Instant::now());
+    let peer = call.caller.credentials.as_ref().and_then(|credentials| credentials.peer());
     if let Some(peer) = peer {
         peer.returns().stream_opened(opened);
     }
@@ -102,7 +97,7 @@ pub(super) async fn time_to_move(
         if !may_serve_instead(node, state) || would_be_refused_here || is_compacted || watchers.replays_event
         {
             if requires_leader && counts_as_leaderless(node, state) {
-                return context.shared.failover.turn_away(ClientError::NoLeader);
+                return call.failover.turn_away(ClientError::NoLeader);
             }
             continue;
         }
@@ -118,20 +113,20 @@ pub(super) async fn time_to_move(
         if let Some(peer) = peer {
             peer.returns().stream_ended(state.since, Instant::now());
         }
-        context.shared.failover.note_watch_ended();
-        return context.shared.failover.turn_away_stream();
+        call.failover.note_watch_ended();
+        return call.failover.turn_away_stream();
     }
 }
 
 /// Returns the start revisions with which a watcher of a new stream may continue one that a member has sent
 /// away; `None` if no member can have done so. Such a watcher gets what it would have got on its old stream:
 /// progress notifications, and events behind a new compaction.
-pub(super) fn moved_starts(context: &ServiceContext, moves: Moves) -> Option<RangeInclusive<u64>> {
+pub(super) fn moved_starts(call: &Call, moves: Moves) -> Option<RangeInclusive<u64>> {
     if moves == Moves::Never {
         return None;
     }
-    let (node, next) = (&context.node, context.reader().revision() + 1);
-    if context.shared.failover.expects_watch() {
+    let (node, next) = (&call.node, call.reader().revision() + 1);
+    if call.failover.expects_watch() {
         return Some(1..=next);
     }
     let compacted = voter_statuses(node)

@@ -19,7 +19,7 @@ use kelson_storage::store::ReadView;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::ServiceContext;
+use super::Call;
 
 /// The time's worth of writes that pass without a wait.
 const BURST: Duration = Duration::from_millis(500);
@@ -71,42 +71,38 @@ impl WritePace {
 
     /// Waits until a write that adds `cost` bytes of data may proceed. It fails if the disks are full, or the
     /// member's backlog of waiting requests is.
-    pub(super) async fn wait(&self, context: &ServiceContext, cost: u64) -> Result<(), ClientError> {
+    pub(super) async fn wait(&self, call: &Call, cost: u64) -> Result<(), ClientError> {
         // The alarm would refuse the write too, but only at its apply, after it has taken space in the log.
-        self.take_turn(context, cost, &|_| !context.node.disks_are_full()).await
+        self.take_turn(call, cost, &|_| !call.node.disks_are_full()).await
     }
 
     /// Waits until the log may take the part of the entry of `command` that [`WritePace::wait`] has not
     /// charged. It fails if that part or the command's tombstones are too large for the free space, or if the
     /// backlog is full.
-    pub(super) async fn wait_for_entry(
-        &self,
-        context: &ServiceContext,
-        command: &Command,
-    ) -> Result<(), ClientError> {
-        wait_for_tombstones(context, command).await?;
+    pub(super) async fn wait_for_entry(&self, call: &Call, command: &Command) -> Result<(), ClientError> {
+        wait_for_tombstones(call, command).await?;
         let besides_data = match command {
             Command::Put(_) => 0,
             command => {
                 let data_bytes = if let Command::Txn(txn) = command { data_bytes(txn) } else { 0 };
-                codec::logged_bytes(command, context.reader().compresses()).saturating_sub(data_bytes)
+                codec::logged_bytes(command, call.reader().compresses()).saturating_sub(data_bytes)
             }
         };
-        let cost = (besides_data + context.actor().map_or(0, |actor| actor.name.len())) as u64;
+        let cost = (besides_data + call.actor().map_or(0, |actor| actor.name.len())) as u64;
         if cost <= UNCHARGED_BYTES_MAX {
             return Ok(());
         }
-        self.take_turn(context, cost, &|rate| cost <= entry_bytes_max(rate)).await
+        self.take_turn(call, cost, &|rate| cost <= entry_bytes_max(rate)).await
     }
 
     /// Charges `cost` bytes and waits for them. `fits` says whether the write is possible at a given rate.
     async fn take_turn(
         &self,
-        context: &ServiceContext,
+        call: &Call,
         cost: u64,
         fits: &(dyn Fn(u64) -> bool + Sync),
     ) -> Result<(), ClientError> {
-        let current_rate = || match context.node.write_bytes_per_second() {
+        let current_rate = || match call.node.write_bytes_per_second() {
             Some(rate) if !fits(rate) => Err(ClientError::NoSpace),
             rate => Ok(rate),
         };
@@ -118,7 +114,7 @@ impl WritePace {
             let Some(rate) = current_rate()? else {
                 return Ok(());
             };
-            let (now, put_bytes) = (Instant::now(), context.reader().put_bytes());
+            let (now, put_bytes) = (Instant::now(), call.reader().put_bytes());
             let bucket = bucket.get_or_insert(Bucket { paid_until: now, put_bytes, prepaid_bytes: 0 });
             let wait = bucket.charge(cost, put_bytes, rate.max(RATE_MIN), now);
             if !wait.is_zero() {
@@ -126,38 +122,38 @@ impl WritePace {
             }
             Ok(())
         };
-        context.waiter().wait_for(turn).await?
+        call.waiter().wait_for(turn).await?
     }
 }
 
 /// Waits until the tombstones of `command` fit beside the rows that are still on their way to the disk, and
 /// fails if they cannot fit. Every member would otherwise stop at its next commit, and again when it replays
 /// the command at each start.
-async fn wait_for_tombstones(context: &ServiceContext, command: &Command) -> Result<(), ClientError> {
-    if context.node.write_bytes_per_second().is_none() {
+async fn wait_for_tombstones(call: &Call, command: &Command) -> Result<(), ClientError> {
+    if call.node.write_bytes_per_second().is_none() {
         return Ok(());
     }
     let bytes = match command.inner() {
-        Command::DeleteRange(deletion) => context.reader().view().tombstone_bytes(deletion),
-        Command::Txn(txn) => tombstone_bytes(&context.reader().view(), txn),
+        Command::DeleteRange(deletion) => call.reader().view().tombstone_bytes(deletion),
+        Command::Txn(txn) => tombstone_bytes(&call.reader().view(), txn),
         _ => 0,
     };
     if bytes <= ALWAYS_FITTING_BYTES {
         return Ok(());
     }
     let turn = async {
-        while let Some(bytes_max) = tombstone_bytes_max(&context.node) {
+        while let Some(bytes_max) = tombstone_bytes_max(&call.node) {
             if bytes > bytes_max {
                 return Err(ClientError::NoSpace);
             }
-            if bytes + context.reader().unsynced_bytes() <= bytes_max {
+            if bytes + call.reader().unsynced_bytes() <= bytes_max {
                 break;
             }
-            context.node.next_space_decision().await;
+            call.node.next_space_decision().await;
         }
         Ok(())
     };
-    context.waiter().wait_for(turn).await?
+    call.waiter().wait_for(turn).await?
 }
 
 /// Returns half of a quorum's free space, including the reserve; `None` if space is plentiful. The other half

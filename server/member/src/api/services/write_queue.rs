@@ -22,7 +22,7 @@ use kelson_storage::command::{Command, CompareOperand, Range, Txn, TxnOp};
 use kelson_storage::store::{ReadView, StoreReader};
 use tokio::time::Instant;
 
-use super::ServiceContext;
+use super::Call;
 use crate::rpc::fairness::{CALL_COST_BYTES, Patience, Permit, Window};
 
 /// The cost of an operation, and of each key that apply visits for it, in bytes.
@@ -124,7 +124,7 @@ pub(super) struct Admitted<'a> {
     permit: Option<Permit<Window>>,
 }
 
-impl ServiceContext {
+impl Call {
     /// Waits until `command` may be proposed. It can be refused with "too many requests", and is then not
     /// written.
     pub(super) async fn admit_write(&self, command: &Command) -> Result<Admitted<'_>, ClientError> {
@@ -137,7 +137,7 @@ impl ServiceContext {
         };
         // Every call has already added `CALL_COST_BYTES` to its client's load.
         flow.add_load(cost.saturating_sub(CALL_COST_BYTES));
-        let writes = &self.shared.fairness.writes;
+        let writes = &self.fairness.writes;
         let mut waiter = self.waiter();
         waiter.bytes += memory_bytes;
         let arrived = self.caller.arrived.unwrap_or_else(Instant::now);

@@ -1,7 +1,7 @@
 //! Distributed tracing over OTLP. Besides etcd's spans, a trace has one for each stage in which a call can
 //! wait. No call waits for the collector.
 //!
-//! [`Tracer`] decides which calls are traced. A [`Span`] travels with the call's context, and is a null
+//! [`Tracer`] decides which calls are traced. A [`Span`] travels with the call's caller, and is a null
 //! pointer for all other calls. `operations.rs` has etcd's spans, `proposal.rs` the stages of a write, and
 //! `export.rs` sends them.
 
@@ -27,6 +27,7 @@ use opentelemetry_sdk::trace::{
 
 use self::export::Exporter;
 pub(crate) use self::span::Span;
+use crate::rpc::Rpc;
 
 /// Most spans that wait to be sent. Further ones are dropped.
 const QUEUE_SPANS_MAX: usize = 8192;
@@ -81,18 +82,17 @@ impl Tracer {
         Ok(Self { tracer: provider.tracer("kelson"), provider, samples: settings.rate > 0 })
     }
 
-    /// Begins the span of a call to the gRPC path `rpc`, below the client's span if `headers` name one.
-    pub(crate) fn begin(&self, rpc: &'static str, headers: &HeaderMap) -> Span {
+    /// Begins the span of a call to `rpc`, below the client's span if `headers` name one.
+    pub(crate) fn begin(&self, rpc: Rpc, headers: &HeaderMap) -> Span {
         if !self.samples && !headers.contains_key("traceparent") {
             return Span::default();
         }
         let parent = TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
-        let name = rpc.trim_start_matches('/');
+        let name = rpc.path().trim_start_matches('/');
         let span =
             Span::start(&self.tracer, SpanBuilder::from_name(name).with_kind(SpanKind::Server), &parent);
-        let (service, method) = name.split_once('/').unwrap_or_default();
         span.set(|| {
-            [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)]
+            [("rpc.system", "grpc"), ("rpc.service", rpc.service()), ("rpc.method", rpc.method())]
                 .map(|(key, value)| KeyValue::new(key, value))
         });
         span

@@ -2,18 +2,18 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method, Request, Uri};
+use http::{HeaderMap, Method, Request};
 use http_body_util::BodyExt;
 use kelson_shared::rpc::errors::ClientError;
 use tokio::time::Instant;
 
 use super::failure::Failure;
-use super::json::schema::Rpc;
+use super::json::schema::Signature;
 use super::requests::{Input, Requests};
 use super::responses::{Piece, Responses};
 use super::{Gateway, metadata};
 use crate::rpc::fairness::Source;
-use crate::rpc::grpc::{is_endless, timeout};
+use crate::rpc::grpc::timeout;
 
 /// A call that the router has accepted or refused. Dropping it cancels the call.
 pub(super) struct Call {
@@ -26,21 +26,21 @@ impl Call {
     /// [`next`](Self::next).
     pub(crate) async fn start(
         gateway: &Gateway,
-        rpc: &'static Rpc,
+        signature: &'static Signature,
         headers: &HeaderMap,
         input: Input,
     ) -> Result<Self, Failure> {
-        let mut interruption = Interruption::new(gateway, rpc, headers)?;
+        let mut interruption = Interruption::new(gateway, signature, headers)?;
         let source = source(gateway);
-        let body =
-            interruption.guard(Requests::open(input, rpc, gateway.json_bytes_max, Some(source))).await??;
+        let body = interruption
+            .guard(Requests::open(input, signature, gateway.json_bytes_max, Some(source)))
+            .await??;
         let mut request = Request::new(body.boxed_unsync());
         request.extensions_mut().insert(gateway.peer.clone());
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = Uri::from_static(&rpc.path);
         *request.headers_mut() = metadata::forwarded(headers);
-        let Ok(response) = interruption.guard(gateway.router.begin(request)).await?;
-        Ok(Self { responses: Responses::new(rpc, response), interruption })
+        let response = interruption.guard(gateway.router.begin(Some(signature.rpc), request)).await?;
+        Ok(Self { responses: Responses::new(signature, response), interruption })
     }
 
     /// Returns the next piece of JSON, or `None` once the call has succeeded. An error ends the call.
@@ -55,7 +55,7 @@ impl Call {
 /// Returns the connection of the client that `gateway` serves, as fairness knows it.
 pub(super) fn source(gateway: &Gateway) -> Source {
     Source {
-        fairness: gateway.router.context().shared.fairness.clone(),
+        fairness: gateway.router.member().fairness.clone(),
         connection: gateway.peer.connection().clone(),
     }
 }
@@ -68,9 +68,9 @@ struct Interruption {
 }
 
 impl Interruption {
-    fn new(gateway: &Gateway, rpc: &Rpc, headers: &HeaderMap) -> Result<Self, ClientError> {
+    fn new(gateway: &Gateway, signature: &Signature, headers: &HeaderMap) -> Result<Self, ClientError> {
         let deadline = timeout::of(headers)?.and_then(|timeout| Instant::now().checked_add(timeout));
-        let drain = is_endless(&rpc.path).then(|| gateway.drain.clone());
+        let drain = signature.rpc.is_endless().then(|| gateway.drain.clone());
         let error = async move {
             tokio::select! {
                 Some(()) = async { tokio::time::sleep_until(deadline?).await; Some(()) } => ClientError::ContextDeadlineExceeded,

@@ -90,7 +90,7 @@ impl Gateway {
 
     /// Returns the member's `--max-request-bytes`.
     pub(crate) fn max_request_bytes(&self) -> usize {
-        self.router.context().limits.max_request_bytes
+        self.router.member().limits.max_request_bytes
     }
 
     /// Responds to a request for a path that the gateway [`owns`]. If the response accepts a WebSocket, the
@@ -100,7 +100,7 @@ impl Gateway {
         B: Body<Data = Bytes> + Send + Unpin + 'static,
     {
         let refuse = |code, text| (plain::refusal(&ClientError::other(code, text).into()), None);
-        let Some(rpc) = routes::find(request.uri().path()) else {
+        let Some(signature) = routes::find(request.uri().path()) else {
             return refuse(Code::NotFound, "Not Found");
         };
         let peer = request.extensions().get::<Arc<Peer>>();
@@ -109,12 +109,12 @@ impl Gateway {
             ..self.clone()
         };
         if websocket::is_requested(request.headers()) {
-            return websocket::accept(gateway, rpc, request);
+            return websocket::accept(gateway, signature, request);
         }
         if request.method() != Method::POST {
             return refuse(Code::Unimplemented, "Method Not Allowed");
         }
-        (plain::answer(gateway, rpc, request).await, None)
+        (plain::answer(gateway, signature, request).await, None)
     }
 }
 

@@ -13,15 +13,15 @@ use kelson_shared::rpc::errors::ClientError;
 
 use super::call::Call;
 use super::failure::Failure;
-use super::json::schema::Rpc;
+use super::json::schema::Signature;
 use super::responses::Piece;
 use super::{Gateway, GatewayBody, boxed};
 use crate::rpc::grpc::decode::too_large;
 
-/// Calls `rpc` with the body of `request`.
+/// Calls the RPC of `signature` with the body of `request`.
 pub(super) async fn answer<B>(
     gateway: &Gateway,
-    rpc: &'static Rpc,
+    signature: &'static Signature,
     request: Request<B>,
 ) -> Response<GatewayBody>
 where
@@ -29,21 +29,23 @@ where
 {
     let (parts, body) = request.into_parts();
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if !rpc.streams_requests && announced > gateway.json_bytes_max {
+    if !signature.streams_requests() && announced > gateway.json_bytes_max {
         return refusal(&too_large(announced, gateway.json_bytes_max).into());
     }
     let input = body.into_data_stream().map_err(|_| ClientError::ContextCanceled);
-    let mut call = match Call::start(gateway, rpc, &parts.headers, input.fuse().boxed()).await {
+    let mut call = match Call::start(gateway, signature, &parts.headers, input.fuse().boxed()).await {
         Ok(call) => call,
         Err(failure) => return refusal(&failure),
     };
     let (status, body) = match call.next().await {
-        Ok(Some(piece)) if piece.is_last && !rpc.streams_responses => {
+        Ok(Some(piece)) if piece.is_last && !signature.streams_responses() => {
             (StatusCode::OK, boxed(Full::new(piece.json)))
         }
         Ok(Some(piece)) => (StatusCode::OK, streamed(piece, call)),
         Ok(None) => (StatusCode::OK, chunked(Bytes::new())),
-        Err(failure) if rpc.streams_responses => (failure.http_status(), chunked(failure.to_line().into())),
+        Err(failure) if signature.streams_responses() => {
+            (failure.http_status(), chunked(failure.to_line().into()))
+        }
         Err(failure) => return refusal(&failure),
     };
     json_response(status, body)

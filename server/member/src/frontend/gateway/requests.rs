@@ -10,7 +10,7 @@ use kelson_shared::base::blocking::spawn_blocking;
 use kelson_shared::rpc::errors::{ClientError, Code};
 
 use super::json::scan::Scanner;
-use super::json::schema::{MessageType, Rpc};
+use super::json::schema::{MessageType, Signature};
 use super::json::to_wire;
 use crate::rpc::fairness::Source;
 use crate::rpc::grpc::PREFIX_BYTES;
@@ -54,18 +54,21 @@ impl Requests {
     /// A unary call ignores what follows its message, and no message at all is the empty one.
     pub(crate) async fn open(
         input: Input,
-        rpc: &'static Rpc,
+        signature: &'static Signature,
         limit: usize,
         source: Option<Source>,
     ) -> Result<impl Body<Data = Bytes, Error = ClientError> + Send + Unpin + 'static, ClientError> {
-        let mut requests = Self { input, chunk: Bytes::new(), message_type: rpc.request(), limit, source };
+        let mut requests =
+            Self { input, chunk: Bytes::new(), message_type: signature.request(), limit, source };
         let first = requests.next().await.map_err(|refusal| match refusal {
             Refusal::TooLarge(length) => too_large(length, limit),
             Refusal::Invalid(error) | Refusal::Other(error) => error,
         })?;
         let messages = match first {
-            Some(first) if rpc.streams_requests => stream::iter([Ok(first)]).chain(requests.rest()).boxed(),
-            None if rpc.streams_requests => stream::empty().boxed(),
+            Some(first) if signature.streams_requests() => {
+                stream::iter([Ok(first)]).chain(requests.rest()).boxed()
+            }
+            None if signature.streams_requests() => stream::empty().boxed(),
             first => stream::iter([Ok(first.unwrap_or_else(|| framed(0, &[])))]).boxed(),
         };
         Ok(StreamBody::new(messages.map_ok(Frame::data)))

@@ -8,8 +8,9 @@ use http_body_util::BodyExt;
 use kelson_shared::rpc::errors::{ClientError, Code};
 
 use super::failure::Failure;
-use super::json::schema::Rpc;
+use super::json::schema::Signature;
 use super::json::to_json::Printer;
+use crate::rpc::Rpc;
 use crate::rpc::grpc::PREFIX_BYTES;
 use crate::rpc::grpc::encode::ReplyBody;
 
@@ -20,8 +21,6 @@ const UNARY_PIECE_BYTES: usize = 64 * 1024;
 /// The JSON of a stream's message is sent once it has this many bytes. etcd3gw parses each HTTP chunk by
 /// itself, so this exceeds an event with two values of the default maximum size.
 const STREAM_PIECE_BYTES: usize = 5 * 1024 * 1024;
-/// The gRPC path of the call whose messages must all have a blob.
-const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// A part of the JSON of one message, which ends between two tokens.
 pub(super) struct Piece {
@@ -45,7 +44,7 @@ impl AsRef<[u8]> for Converted {
 
 /// The responses of one call. Each message of a stream is a line `{"result":…}`.
 pub(super) struct Responses {
-    rpc: &'static Rpc,
+    signature: &'static Signature,
     body: ReplyBody,
     /// The call's status, once it is known.
     status: Option<Result<(), Failure>>,
@@ -59,9 +58,9 @@ pub(super) struct Responses {
 }
 
 impl Responses {
-    pub(crate) fn new(rpc: &'static Rpc, response: Response<ReplyBody>) -> Self {
+    pub(crate) fn new(signature: &'static Signature, response: Response<ReplyBody>) -> Self {
         Self {
-            rpc,
+            signature,
             status: Failure::status_in(response.headers()),
             body: response.into_body(),
             frame: Bytes::new(),
@@ -78,7 +77,7 @@ impl Responses {
 
     /// Returns the next piece, or `None` once the call has succeeded. Not cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Piece>, Failure> {
-        let (before, after, piece_bytes) = if self.rpc.streams_responses {
+        let (before, after, piece_bytes) = if self.signature.streams_responses() {
             ("{\"result\":", "}\n", STREAM_PIECE_BYTES)
         } else {
             ("", "", UNARY_PIECE_BYTES)
@@ -93,12 +92,12 @@ impl Responses {
                 self.wire.advance(1);
                 json.extend_from_slice(before.as_bytes());
                 self.printer =
-                    Some(Printer::new(self.rpc.response(), self.wire.get_u32() as usize, &mut json));
+                    Some(Printer::new(self.signature.response(), self.wire.get_u32() as usize, &mut json));
             }
             if let Some(printer) = &mut self.printer
                 && printer.print(&mut self.wire, &mut json).map_err(|_| malformed())?
             {
-                if is_whole && self.rpc.path == SNAPSHOT_PATH {
+                if is_whole && self.signature.rpc == Rpc::Snapshot {
                     state_empty_blob(&mut json);
                 }
                 json.extend_from_slice(after.as_bytes());
@@ -115,7 +114,7 @@ impl Responses {
         let json = Bytes::from_owner(Converted { json, _frame: self.frame.clone() });
         // Read a unary call's trailers now, so that the metrics record its final status. Any further data is
         // an error.
-        if is_last && !self.rpc.streams_responses && self.fill().await? {
+        if is_last && !self.signature.streams_responses() && self.fill().await? {
             return Err(malformed());
         }
         Ok(Some(Piece { json, is_last }))

@@ -10,7 +10,7 @@ use super::json::scan::Scanner;
 use super::json::schema::{MessageType, schema};
 use super::json::to_json::Printer;
 use super::json::to_wire;
-use super::routes::ROUTES;
+use crate::rpc::Rpc;
 
 /// Checks any bytes as the body of a request to every route.
 ///
@@ -29,8 +29,8 @@ pub fn check_request(body: &[u8]) {
         Err(_) => {}
     }
     let Ok(json) = scanned else { return };
-    for (_, path) in ROUTES {
-        let message_type = schema().rpc(path).expect("a route has an RPC").request();
+    for &rpc in Rpc::ALL.iter().filter(|rpc| !rpc.gateway_routes().is_empty()) {
+        let message_type = schema().signature(rpc).expect("a route has an RPC").request();
         let Ok(wire) = to_wire::convert(message_type, json) else {
             continue;
         };
@@ -39,13 +39,13 @@ pub fn check_request(body: &[u8]) {
         assert_eq!(scan(&printed, usize::MAX), Ok(&printed[..]));
         let again = to_wire::convert(message_type, &printed).expect("printed JSON converts");
         assert_eq!(print(message_type, &again, usize::MAX), printed);
-        match *path {
-            "/etcdserverpb.KV/Txn" => {
+        match rpc {
+            Rpc::Txn => {
                 assert_eq!(pb::TxnRequest::decode(&*wire).ok(), pb::TxnRequest::decode(&*again).ok())
             }
-            "/etcdserverpb.KV/Range" => assert_same::<pb::RangeRequest>(&wire, &again),
-            "/etcdserverpb.Watch/Watch" => assert_same::<pb::WatchRequest>(&wire, &again),
-            "/etcdserverpb.Auth/UserAdd" => assert_same::<pb::AuthUserAddRequest>(&wire, &again),
+            Rpc::Range => assert_same::<pb::RangeRequest>(&wire, &again),
+            Rpc::Watch => assert_same::<pb::WatchRequest>(&wire, &again),
+            Rpc::UserAdd => assert_same::<pb::AuthUserAddRequest>(&wire, &again),
             _ => {}
         }
     }

@@ -30,7 +30,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::call::{self, Call};
-use super::json::schema::Rpc;
+use super::json::schema::Signature;
 use super::outbox::{Connection, LARGE_FRAME_BYTES, Outbox};
 use super::requests::Input;
 use super::responses::Piece;
@@ -70,7 +70,7 @@ fn items(headers: &HeaderMap, name: HeaderName, separator: char) -> impl Iterato
 /// Returns the response to the opening handshake, and the session if the handshake is valid.
 pub(super) fn accept<B>(
     gateway: &Gateway,
-    rpc: &'static Rpc,
+    signature: &'static Signature,
     request: Request<B>,
 ) -> (Response<GatewayBody>, Option<Session>) {
     let (mut request, _) = request.into_parts();
@@ -97,7 +97,7 @@ pub(super) fn accept<B>(
     if let Some(credentials) = browser_credentials(&request.headers) {
         request.headers.insert(header::AUTHORIZATION, credentials);
     }
-    (response, Some(session(gateway.clone(), rpc, request.headers, upgrade).boxed()))
+    (response, Some(session(gateway.clone(), signature, request.headers, upgrade).boxed()))
 }
 
 fn refusal(status: StatusCode) -> Response<GatewayBody> {
@@ -116,7 +116,7 @@ fn browser_credentials(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Runs the call until it ends or the client leaves, and then closes the socket.
-async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrade: OnUpgrade) {
+async fn session(gateway: Gateway, signature: &'static Signature, headers: HeaderMap, upgrade: OnUpgrade) {
     let Ok(connection) = upgrade.await else { return };
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
@@ -134,14 +134,14 @@ async fn session(gateway: Gateway, rpc: &'static Rpc, headers: HeaderMap, upgrad
         sink: &mut sink,
         outbox,
         gateway: &gateway,
-        is_stream: rpc.streams_responses,
+        is_stream: signature.streams_responses(),
         flow: Flow::NONE,
         collected: Vec::new(),
         is_partly_sent: false,
     };
     let code = tokio::select! {
         biased;
-        code = respond(&gateway, rpc, &headers, input, results) => code.unwrap_or(CloseCode::Error),
+        code = respond(&gateway, signature, &headers, input, results) => code.unwrap_or(CloseCode::Error),
         code = read(&mut source, &requests) => code,
     };
     let closing = async {
@@ -179,7 +179,7 @@ async fn read(source: &mut SplitStream<Socket>, requests: &mpsc::Sender<Bytes>) 
 /// Makes the call and sends its results. Returns the code to close the socket with.
 async fn respond(
     gateway: &Gateway,
-    rpc: &'static Rpc,
+    signature: &'static Signature,
     headers: &HeaderMap,
     input: Input,
     mut results: Results<'_>,
@@ -190,13 +190,13 @@ async fn respond(
         None => return Ok(CloseCode::Away),
     };
     let input = futures::stream::iter(first).chain(input).boxed();
-    let error = match Call::start(gateway, rpc, headers, input).await {
+    let error = match Call::start(gateway, signature, headers, input).await {
         Ok(mut call) => loop {
             match call.next().await {
                 Ok(Some(piece)) => results.add(piece).await?,
                 Ok(None) => return Ok(CloseCode::Normal),
                 Err(_) if results.is_partly_sent => return Ok(CloseCode::Error),
-                Err(failure) if rpc.streams_responses => break failure.to_line(),
+                Err(failure) if signature.streams_responses() => break failure.to_line(),
                 Err(failure) => break failure.to_json(),
             }
         },
@@ -263,8 +263,8 @@ impl Results<'_> {
             return None;
         }
         self.flow = call::source(self.gateway).flow();
-        let budget = &self.gateway.router.context().budget;
-        budget.of(self.flow.clone()).try_reserve_spare(bytes)
+        let budget = &self.gateway.router.member().budget;
+        budget.try_reserve_spare(&self.flow, bytes)
     }
 }
 

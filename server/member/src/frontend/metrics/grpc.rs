@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use kelson_shared::base::metrics_text::Text;
 
-use crate::rpc::grpc::metrics::{CODES, GrpcMeters, METHODS, MethodMeters};
+use crate::rpc::grpc::metrics::{CODES, GrpcMeters, MethodMeters};
 
 /// Writes them. `extensive`: how long calls took, too (`--metrics=extensive`).
 pub(super) fn write(text: &mut Text, meters: &GrpcMeters, extensive: bool) {
@@ -61,11 +61,11 @@ fn handled(text: &mut Text, meters: &GrpcMeters) {
 type Labels = [(&'static str, &'static str); 3];
 
 fn labelled(meters: &GrpcMeters) -> impl Iterator<Item = (Labels, &MethodMeters)> {
-    METHODS.iter().zip(&meters.methods).map(|(method, counts)| {
+    meters.counted().map(|(rpc, counts)| {
         let labels = [
-            ("grpc_type", method.shape.name()),
-            ("grpc_service", method.service),
-            ("grpc_method", method.name),
+            ("grpc_type", rpc.shape().name()),
+            ("grpc_service", rpc.service()),
+            ("grpc_method", rpc.method()),
         ];
         (labels, counts)
     })

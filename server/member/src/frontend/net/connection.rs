@@ -33,7 +33,6 @@ use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower::Service;
 
 use super::coalesce::CoalescingWriter;
 use super::hangup::HangupDetector;
@@ -46,11 +45,13 @@ use super::request_body::RequestBody;
 use super::stream::Stream;
 use super::web::{self, Web};
 use super::{first_request, head};
+use crate::api::router::Router;
 use crate::frontend::gateway::{self, GatewayBody, Session};
 use crate::frontend::http::access::{self, Arrival};
 use crate::frontend::http::{Endpoints, Surface};
+use crate::rpc::Rpc;
 use crate::rpc::fairness::BACKLOG_BYTES_MAX;
-use crate::rpc::grpc::is_endless;
+use crate::rpc::grpc::encode::ReplyBody;
 use crate::rpc::grpc::slices::Sliced;
 use crate::rpc::woken::when_woken;
 use crate::security::auth::Peer;
@@ -101,36 +102,11 @@ pub(crate) struct Http2Settings {
     pub keepalive: Keepalive,
 }
 
-/// A gRPC service for connections of this server.
-pub(crate) trait Grpc:
-    Service<
-        Request<Incoming>,
-        Response = Response<Self::ReplyBody>,
-        Error = Infallible,
-        Future: Send + 'static,
-    > + Clone
-    + Send
-    + Sync
-    + 'static
-{
-    /// Body of its replies.
-    type ReplyBody: Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static;
-}
-
-impl<S, B> Grpc for S
-where
-    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
-    S::Future: Send + 'static,
-    B: Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
-{
-    type ReplyBody = B;
-}
-
 /// What a listener serves.
 #[derive(Clone)]
-pub(crate) struct Site<G> {
+pub(crate) struct Site {
     /// gRPC; none on listeners that have none.
-    pub grpc: Option<G>,
+    pub grpc: Option<Router>,
     /// Plain HTTP; none on listeners that have gRPC alone.
     pub endpoints: Option<(Surface, Endpoints)>,
     /// The rules for web pages on a listener that has only the endpoints.
@@ -153,9 +129,9 @@ struct HttpContext {
 }
 
 /// The body of any response.
-type ResponseBody<B> = EitherBody<SiteBody<B>, GatewayBody>;
+type ResponseBody = EitherBody<SiteBody, GatewayBody>;
 
-impl<G: Grpc> Site<G> {
+impl Site {
     /// Serves `listener` until the drain begins. Connections live on in `tasks`.
     pub(crate) async fn serve(self, listener: Listener) {
         self.serve_with(listener, None, Pool::default()).await;
@@ -211,7 +187,7 @@ impl<G: Grpc> Site<G> {
         self: &Arc<Self>,
         context: &Arc<HttpContext>,
         request: Request<Incoming>,
-    ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
+    ) -> impl Future<Output = Response<ResponseBody>> + use<> {
         if head::is_over_http2(&request) {
             let response = self.dispatch(context, request).map(head::without_content);
             return Either::Right(
@@ -226,7 +202,7 @@ impl<G: Grpc> Site<G> {
         self: &Arc<Self>,
         context: &Arc<HttpContext>,
         request: Request<Incoming>,
-    ) -> impl Future<Output = Response<ResponseBody<G::ReplyBody>>> + use<G> {
+    ) -> impl Future<Output = Response<ResponseBody>> + use<> {
         // These rules apply to gRPC too, because a web page chooses its content type.
         if let Some(web) = &context.web
             && let Some(refusal) = web.refuse(&context.arrival, &request)
@@ -235,29 +211,28 @@ impl<G: Grpc> Site<G> {
             return Either::Right(std::future::ready(refusal).boxed());
         }
         let is_call = self.endpoints.is_none() || is_grpc(&request);
-        let grpc = if is_call { self.grpc.clone() } else { None };
+        let grpc = if is_call { self.grpc.as_ref() } else { None };
         // Only the responses of `web` are tracked.
         if grpc.is_some() || context.web.is_none() {
             context.usage.keep();
         }
-        match grpc {
-            Some(mut grpc) if !is_endless(request.uri().path()) => Either::Left(
-                grpc.call(request)
-                    .map(|Ok(response)| response.map(|body| EitherBody::Left(SiteBody::Call(body)))),
-            ),
-            Some(grpc) => {
-                let call = self.clone().endless_call(grpc, request);
-                Either::Right(call.map(|response| response.map(EitherBody::Left)).boxed())
-            }
-            None => Either::Right(self.clone().plain(context.clone(), request).boxed()),
+        let Some(grpc) = grpc else {
+            return Either::Right(self.clone().plain(context.clone(), request).boxed());
+        };
+        let rpc = Rpc::parse(request.uri().path());
+        let call = grpc.begin(rpc, request.map(Router::body));
+        if rpc.is_some_and(Rpc::is_endless) {
+            let call = self.clone().endless_call(call);
+            return Either::Right(call.map(|response| response.map(EitherBody::Left)).boxed());
         }
+        Either::Left(call.map(|response| response.map(|body| EitherBody::Left(SiteBody::Call(body)))))
     }
 
     async fn plain(
         self: Arc<Self>,
         context: Arc<HttpContext>,
         request: Request<Incoming>,
-    ) -> Response<ResponseBody<G::ReplyBody>> {
+    ) -> Response<ResponseBody> {
         let request = request.map(|body| RequestBody::new(body, self.tasks.clone(), self.stop.drain.clone()));
         let reply = match (&self.endpoints, &context.web) {
             (Some((_, endpoints)), Some(web)) => {
@@ -286,14 +261,13 @@ impl<G: Grpc> Site<G> {
 
     async fn endless_call(
         self: Arc<Self>,
-        mut grpc: G,
-        request: Request<Incoming>,
-    ) -> Response<SiteBody<G::ReplyBody>> {
+        call: BoxFuture<'static, Response<ReplyBody>>,
+    ) -> Response<SiteBody> {
         let drain = &self.stop.drain;
         tokio::select! {
             biased;
             () = drain.cancelled() => stopped(),
-            Ok(response) = grpc.call(request) => response.map(|body| SiteBody::Endless {
+            response = call => response.map(|body| SiteBody::Endless {
                 body: Some(body),
                 drained: drain.clone().cancelled_owned().boxed(),
             }),
@@ -347,10 +321,10 @@ fn builder(settings: Http2Settings, web: Option<&Web>) -> Builder<StreamExecutor
 }
 
 /// Serves one connection to its end.
-async fn connection<G: Grpc>(
+async fn connection(
     mut accepted: Accepted,
     builder: Arc<Builder<StreamExecutor>>,
-    site: Arc<Site<G>>,
+    site: Arc<Site>,
     web: Option<Arc<Web>>,
 ) {
     // Declared first, so that it is dropped after the socket.
@@ -367,11 +341,11 @@ async fn connection<G: Grpc>(
 
 /// Serves a connection after its handshake, until it ends, is evicted, or its certificate is no longer
 /// trusted. Its input begins with `read`.
-async fn serve_until_evicted<G: Grpc>(
+async fn serve_until_evicted(
     Established { stream, recheck }: Established,
     read: BytesMut,
     builder: &Builder<StreamExecutor>,
-    site: Arc<Site<G>>,
+    site: Arc<Site>,
     web: Option<Arc<Web>>,
 ) {
     let (peer, certificate) = stream.peer();
@@ -398,12 +372,12 @@ async fn serve_until_evicted<G: Grpc>(
 }
 
 /// Serves the requests of a connection after its handshake.
-async fn serve_http<G: Grpc>(
+async fn serve_http(
     mut stream: Stream,
     mut read: BytesMut,
     peer: Peer,
     builder: &Builder<StreamExecutor>,
-    site: Arc<Site<G>>,
+    site: Arc<Site>,
     web: Option<Arc<Web>>,
 ) {
     let stop = site.stop.clone();
@@ -479,7 +453,7 @@ fn stopped_status(headers: &mut HeaderMap) {
     headers.insert(GRPC_MESSAGE, HeaderValue::from_static("etcdserver: server stopped"));
 }
 
-fn stopped<B>() -> Response<SiteBody<B>> {
+fn stopped() -> Response<SiteBody> {
     let mut response = Response::new(SiteBody::Plain(Full::default()));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -488,21 +462,21 @@ fn stopped<B>() -> Response<SiteBody<B>> {
 }
 
 /// A reply's body.
-pub(crate) enum SiteBody<B> {
+pub(crate) enum SiteBody {
     /// Of an HTTP endpoint.
     Plain(Full<Bytes>),
     /// Of a call that ends by itself.
-    Call(B),
+    Call(ReplyBody),
     /// Of a call that the drain ends.
     Endless {
         /// None once it has ended.
-        body: Option<B>,
+        body: Option<ReplyBody>,
         /// Resolves when the drain begins.
         drained: BoxFuture<'static, ()>,
     },
 }
 
-impl<B: Body<Data = Bytes, Error = Infallible> + Unpin> Body for SiteBody<B> {
+impl Body for SiteBody {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -21,7 +21,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::connection::{Grpc, Site};
+use super::connection::Site;
 use super::first_request::{self, HTTP2_PREFACE};
 use super::head;
 use super::listener::{Accepted, Established, Listener};
@@ -47,19 +47,19 @@ fn is_probe_path(path: &str) -> bool {
 }
 
 /// What a listener serves once the member does.
-pub(crate) type Opening<G> = Option<(Site<G>, Arc<Web>)>;
+pub(crate) type Opening = Option<(Site, Arc<Web>)>;
 
 /// The state of one listener's early connections.
 #[derive(Clone)]
-pub(crate) struct Lobby<G> {
+pub(crate) struct Lobby {
     /// Supplies the signals to stop, and owns the connections' tasks.
-    pub site: Site<G>,
+    pub site: Site,
     pub endpoints: Endpoints,
     pub settings: HttpSettings,
-    pub opening: watch::Receiver<Opening<G>>,
+    pub opening: watch::Receiver<Opening>,
 }
 
-impl<G: Grpc> Lobby<G> {
+impl Lobby {
     /// Serves `listener` until the drain begins: by itself, and from the opening on through the member's
     /// site.
     pub(crate) async fn serve(self, listener: Listener, workers: Pool) {
@@ -81,7 +81,7 @@ impl<G: Grpc> Lobby<G> {
     }
 
     /// Resolves with the member's site, or with `None` if it has given up starting.
-    async fn opened(&self) -> Opening<G> {
+    async fn opened(&self) -> Opening {
         self.opening.clone().wait_for(Option::is_some).await.ok()?.clone()
     }
 
@@ -96,10 +96,7 @@ impl<G: Grpc> Lobby<G> {
 
     /// Returns the connection and what was read from it once the member serves; `None` if it has ended
     /// before.
-    async fn hold(
-        self: &Arc<Self>,
-        accepted: Accepted,
-    ) -> Option<(Established, BytesMut, (Site<G>, Arc<Web>))> {
+    async fn hold(self: &Arc<Self>, accepted: Accepted) -> Option<(Established, BytesMut, (Site, Arc<Web>))> {
         let (mut established, mut read) = (accepted.handshake().await?, BytesMut::new());
         while !self.is_probe(&read) {
             let has_room = read.len() < HELD_BYTES_MAX;

@@ -27,7 +27,7 @@ use super::breakdown::breakdown;
 use super::history::History;
 use super::{problems, quorum, restart, samples};
 use crate::api::activity::SlowRequest;
-use crate::api::services::{ServiceContext, downgrade};
+use crate::api::services::{Member, downgrade};
 use crate::rpc::fairness::ClientLoad;
 use crate::watch::SlowWatcher;
 
@@ -71,7 +71,7 @@ impl Settings {
 /// Returns the report, with the keys, the writes and the reads below `prefix`. Without `shows_keys`, it names
 /// no key.
 pub(super) async fn report(
-    context: &ServiceContext,
+    context: &Member,
     history: &History,
     certificates: &Certificates,
     settings: &Settings,
@@ -91,7 +91,7 @@ pub(super) async fn report(
         _ => keys_below(&[]).rows.into_iter().next(),
     };
     let peers = context.node.peer_view();
-    let slow = context.shared.activity.slow_requests();
+    let slow = context.activity.slow_requests();
     let (members, member_id) = (members(context, &status, &peers), format!("{:x}", status.id));
     let own = members.iter().find(|member| member.id == member_id);
     let mut report = Report {
@@ -201,7 +201,7 @@ fn listeners(config: &Config) -> Vec<report::Listener> {
     clients.chain(config.listen.peer.iter().map(|url| listener(url, true))).collect()
 }
 
-fn members(context: &ServiceContext, status: &NodeStatus, peers: &PeerView) -> Vec<report::Member> {
+fn members(context: &Member, status: &NodeStatus, peers: &PeerView) -> Vec<report::Member> {
     let node = &context.node;
     let urls = |urls: &[String]| urls.iter().take(URLS_MAX).map(bounded).collect();
     let mut members = Vec::new();
@@ -226,7 +226,7 @@ fn members(context: &ServiceContext, status: &NodeStatus, peers: &PeerView) -> V
             lag_entries: node.lag_entries(record.id),
             client_urls: urls(&record.client_urls),
             peer_urls: urls(&record.peer_urls),
-            clock_offset_ms: context.shared.authenticator.time_exchange.offset_ms(record.id),
+            clock_offset_ms: context.authenticator.time_exchange.offset_ms(record.id),
             ..report::Member::default()
         };
         if view.is_self {
@@ -329,8 +329,8 @@ fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {
     report::Alarm { member_id: format!("{member:x}"), alarm: alarm.to_owned() }
 }
 
-fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
-    let (reader, by_prefix) = (context.reader(), context.shared.prefix_quotas.get());
+fn quotas(context: &Member, settings: &Settings) -> report::Quotas {
+    let (reader, by_prefix) = (context.reader(), context.prefix_quotas.get());
     let usage = by_prefix.map(|quotas| quotas.usage(reader)).unwrap_or_default();
     let prefixes = usage.into_iter().take(PREFIX_QUOTAS_MAX).map(|usage| report::PrefixQuota {
         rule: usage.rule + 1,
@@ -341,7 +341,7 @@ fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
     });
     report::Quotas {
         compacts_near_quota: settings.compacts_near_quota,
-        compaction_age_seconds: context.shared.near_quota.age().map(|age| age.as_secs()),
+        compaction_age_seconds: context.near_quota.age().map(|age| age.as_secs()),
         is_used_by_kubernetes: KUBERNETES_KEYS.iter().any(|key| reader.value_bytes(key).is_some()),
         prefix_rules: Some(by_prefix.map(|quotas| quotas.rules.to_string()).unwrap_or_default()),
         prefixes: prefixes.collect(),
@@ -349,8 +349,8 @@ fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
     }
 }
 
-fn backup(context: &ServiceContext) -> report::Backup {
-    let scheduled = &context.shared.backups;
+fn backup(context: &Member) -> report::Backup {
+    let scheduled = &context.backups;
     let [interval, time] = [&scheduled.interval_seconds, &scheduled.last_success]
         .map(|seconds| Some(seconds.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0));
     report::Backup {
@@ -358,7 +358,7 @@ fn backup(context: &ServiceContext) -> report::Backup {
         scheduled_time_ms: time.map(|seconds| seconds * 1000),
         is_plaintext: scheduled.is_plaintext.load(Ordering::Relaxed),
         scheduled_failures: scheduled.failures.load(Ordering::Relaxed),
-        snapshot: context.shared.activity.last_snapshot().map(|sent| report::Snapshot {
+        snapshot: context.activity.last_snapshot().map(|sent| report::Snapshot {
             time_ms: millis(sent.at),
             revision: sent.revision,
             bytes: sent.bytes,
@@ -366,8 +366,8 @@ fn backup(context: &ServiceContext) -> report::Backup {
     }
 }
 
-fn archive(context: &ServiceContext) -> Option<report::Archive> {
-    let metrics = &context.shared.archive;
+fn archive(context: &Member) -> Option<report::Archive> {
+    let metrics = &context.archive;
     Some(report::Archive {
         age_seconds: metrics.age(wall_time())?.as_secs(),
         timeline: context.reader().timeline().map(|timeline| kelson_archive::name::directory(timeline.id)),
@@ -379,8 +379,8 @@ fn archive(context: &ServiceContext) -> Option<report::Archive> {
     })
 }
 
-fn clients(context: &ServiceContext) -> Option<report::Clients> {
-    let usage = context.shared.fairness.usage();
+fn clients(context: &Member) -> Option<report::Clients> {
+    let usage = context.fairness.usage();
     let client = |client: ClientLoad| report::Client {
         number: client.number,
         user: client.name.as_deref().map(readable),

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::samples;
 use crate::api::activity::{Counts, KeySample};
-use crate::api::services::ServiceContext;
+use crate::api::services::Member;
 
 /// Time between two samples.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -44,19 +44,19 @@ impl History {
     }
 
     /// Returns the future that takes samples until it is dropped. Writes count from this call on.
-    pub(crate) fn sample(self: Arc<Self>, context: Arc<ServiceContext>) -> impl Future<Output = ()> {
-        let (mut since, mut revision) = (Instant::now(), context.reader().revision());
+    pub(crate) fn sample(self: Arc<Self>, member: Arc<Member>) -> impl Future<Output = ()> {
+        let (mut since, mut revision) = (Instant::now(), member.reader().revision());
         async move {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 let length = std::mem::replace(&mut since, Instant::now()).elapsed();
-                let counts = context.shared.activity.take_counts();
+                let counts = member.activity.take_counts();
                 push(&self.points, POINTS_MAX, point(&counts, length));
-                let after = std::mem::replace(&mut revision, context.reader().revision());
+                let after = std::mem::replace(&mut revision, member.reader().revision());
                 let keys = Keys {
                     length,
-                    writes: samples::writes(&context.reader().event_ring(), after, revision),
-                    reads: context.shared.activity.take_reads(),
+                    writes: samples::writes(&member.reader().event_ring(), after, revision),
+                    reads: member.activity.take_reads(),
                 };
                 push(&self.keys, KEY_INTERVALS_MAX, keys);
             }

@@ -95,7 +95,7 @@ impl StatusPage {
         settings: &Config,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let history = Arc::new(History::new());
-        let sampling = history.clone().sample(router.context().clone());
+        let sampling = history.clone().sample(router.member().clone());
         let page = Self {
             router,
             history,
@@ -139,13 +139,13 @@ impl StatusPage {
             Ok(prefix) => prefix,
             Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
         };
-        let context = self.router.context();
+        let member = self.router.member();
         let mut report =
-            collect::report(context, &self.history, &self.certificates, &self.settings, &prefix, shows_keys)
+            collect::report(member, &self.history, &self.certificates, &self.settings, &prefix, shows_keys)
                 .await;
         if query.first("dial") == "true" {
             let advertised = &self.settings.advertised_peer_urls;
-            report.failed_dials = Some(self.test_dials.run(&context.node, advertised).await);
+            report.failed_dials = Some(self.test_dials.run(&member.node, advertised).await);
         }
         json(StatusCode::OK, &report)
     }
@@ -167,7 +167,7 @@ impl StatusPage {
             return failure(StatusCode::BAD_REQUEST, text);
         };
         // Authenticate needs a quorum even to report that auth is disabled.
-        if !self.router.context().reader().is_auth_enabled() {
+        if !self.router.member().reader().is_auth_enabled() {
             return json(StatusCode::OK, &Session { token: None });
         }
         match self.router.log_in(request, AuthenticateRequest { name, password }).await {

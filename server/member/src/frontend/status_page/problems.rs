@@ -13,7 +13,7 @@ use kelson_shared::status::report::{Alarm, FlawedRule, Member, PrefixQuota, Prob
 use kelson_shared::status::units::{bytes, micros, percent, seconds};
 use kelson_storage::disk::DiskSpace;
 
-use crate::api::services::{ServiceContext, volumes};
+use crate::api::services::{self, volumes};
 
 /// Share of the quota from which the size is a problem, in percent.
 const QUOTA_PERCENT: u128 = 80;
@@ -92,7 +92,7 @@ pub(super) fn sort(problems: &mut [Problem]) {
 }
 
 /// Adds what is wrong with the volumes and the files of this member to the problems of its `report`.
-pub(super) fn add_local(context: &ServiceContext, report: &mut Report) {
+pub(super) fn add_local(context: &services::Member, report: &mut Report) {
     let member_id = Some(report.member_id.as_str());
     let found = volumes::warnings(context.node.volumes(), context.quota_bytes()).into_iter();
     (report.problems).extend(found.map(|problem| Problem::new(problem.kind, member_id, problem.symptom)));

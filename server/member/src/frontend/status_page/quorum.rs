@@ -12,15 +12,15 @@ use kelson_shared::status::problem_kind::ProblemKind;
 use kelson_shared::status::report::Problem;
 use kelson_shared::status::units::seconds;
 
-use crate::api::services::ServiceContext;
+use crate::api::services::Member;
 
 /// Time from which an inability to serve is a fault, although the member reaches a quorum. With the default
 /// timers, a leader that cannot serve has been replaced by then.
 const UNABLE_FAULT_AFTER: Duration = Duration::from_secs(10);
 
 /// Returns the problems of this member, whose id is `member_id`.
-pub(super) fn problems(context: &ServiceContext, member_id: &str, reach: Reach) -> Vec<Problem> {
-    let moves_clients = context.shared.failover.is_enabled();
+pub(super) fn problems(context: &Member, member_id: &str, reach: Reach) -> Vec<Problem> {
+    let moves_clients = context.failover.is_enabled();
     let unable = (context.node.inability())
         .map(|state| unable_to_serve(member_id, state.cause, state.since.elapsed(), reach, moves_clients));
     unable.into_iter().chain(quorum_at_risk(reach)).collect()

@@ -78,13 +78,9 @@ impl<B: Body<Data = Bytes, Error = ClientError> + Unpin> Messages<B> {
     }
 
     /// The next message; none at the end of the request.
-    pub(crate) async fn next(&mut self) -> Option<Result<Bytes, ClientError>> {
+    #[cfg(test)]
+    async fn next(&mut self) -> Option<Result<Bytes, ClientError>> {
         std::future::poll_fn(|cx| self.poll_message(cx)).await
-    }
-
-    /// The one message of a unary call.
-    pub(crate) async fn single<M: Message + Default>(&mut self) -> Result<M, ClientError> {
-        decode_request(self.single_encoded().await?)
     }
 
     /// The one message of a unary call, still encoded.

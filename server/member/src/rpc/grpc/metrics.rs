@@ -13,113 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::PREFIX_BYTES;
-
-/// How the two sides of a method speak.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
-    /// One request, one reply.
-    Unary,
-    /// One request, many replies.
-    ServerStream,
-    /// Many of both.
-    BidiStream,
-}
-
-impl Shape {
-    /// As the label `grpc_type` has it.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Unary => "unary",
-            Self::ServerStream => "server_stream",
-            Self::BidiStream => "bidi_stream",
-        }
-    }
-}
-
-/// One method that is registered, whether it is offered or not.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Method {
-    /// With its package.
-    pub service: &'static str,
-    /// Its name.
-    pub name: &'static str,
-    /// How it speaks.
-    pub shape: Shape,
-}
-
-const fn unary(service: &'static str, name: &'static str) -> Method {
-    method(service, name, Shape::Unary)
-}
-
-const fn method(service: &'static str, name: &'static str, shape: Shape) -> Method {
-    Method { service, name, shape }
-}
-
-const KV: &str = "etcdserverpb.KV";
-const WATCH: &str = "etcdserverpb.Watch";
-const LEASE: &str = "etcdserverpb.Lease";
-const CLUSTER: &str = "etcdserverpb.Cluster";
-const MAINTENANCE: &str = "etcdserverpb.Maintenance";
-const AUTH: &str = "etcdserverpb.Auth";
-const LOCK: &str = "v3lockpb.Lock";
-const ELECTION: &str = "v3electionpb.Election";
-const HEALTH: &str = "grpc.health.v1.Health";
-
-/// Every method, most frequent ones first.
-pub(crate) const METHODS: [Method; 52] = [
-    unary(KV, "Put"),
-    unary(KV, "Range"),
-    unary(KV, "Txn"),
-    unary(KV, "DeleteRange"),
-    unary(KV, "Compact"),
-    method(KV, "RangeStream", Shape::ServerStream),
-    method(WATCH, "Watch", Shape::BidiStream),
-    unary(LEASE, "LeaseGrant"),
-    unary(LEASE, "LeaseRevoke"),
-    method(LEASE, "LeaseKeepAlive", Shape::BidiStream),
-    unary(LEASE, "LeaseTimeToLive"),
-    unary(LEASE, "LeaseLeases"),
-    unary(CLUSTER, "MemberList"),
-    unary(CLUSTER, "MemberAdd"),
-    unary(CLUSTER, "MemberRemove"),
-    unary(CLUSTER, "MemberUpdate"),
-    unary(CLUSTER, "MemberPromote"),
-    unary(MAINTENANCE, "Status"),
-    unary(MAINTENANCE, "Alarm"),
-    unary(MAINTENANCE, "Defragment"),
-    unary(MAINTENANCE, "Hash"),
-    unary(MAINTENANCE, "HashKV"),
-    method(MAINTENANCE, "Snapshot", Shape::ServerStream),
-    unary(MAINTENANCE, "MoveLeader"),
-    unary(MAINTENANCE, "Downgrade"),
-    unary(AUTH, "AuthEnable"),
-    unary(AUTH, "AuthDisable"),
-    unary(AUTH, "AuthStatus"),
-    unary(AUTH, "Authenticate"),
-    unary(AUTH, "UserAdd"),
-    unary(AUTH, "UserGet"),
-    unary(AUTH, "UserList"),
-    unary(AUTH, "UserDelete"),
-    unary(AUTH, "UserChangePassword"),
-    unary(AUTH, "UserGrantRole"),
-    unary(AUTH, "UserRevokeRole"),
-    unary(AUTH, "RoleAdd"),
-    unary(AUTH, "RoleGet"),
-    unary(AUTH, "RoleList"),
-    unary(AUTH, "RoleDelete"),
-    unary(AUTH, "RoleGrantPermission"),
-    unary(AUTH, "RoleRevokePermission"),
-    unary(LOCK, "Lock"),
-    unary(LOCK, "Unlock"),
-    unary(ELECTION, "Campaign"),
-    unary(ELECTION, "Proclaim"),
-    unary(ELECTION, "Leader"),
-    method(ELECTION, "Observe", Shape::ServerStream),
-    unary(ELECTION, "Resign"),
-    unary(HEALTH, "Check"),
-    method(HEALTH, "Watch", Shape::ServerStream),
-    unary(HEALTH, "List"),
-];
+use crate::rpc::{Rpc, Shape};
 
 /// Go's names of the status codes, by number.
 pub(crate) const CODES: [&str; 17] = [
@@ -150,7 +44,7 @@ const CLIENT_VERSIONS_MAX: usize = 64;
 
 /// Counters of one method.
 #[derive(Debug)]
-pub struct MethodMeters {
+pub(crate) struct MethodMeters {
     /// Calls that began.
     pub started: Counter,
     /// Calls that ended, by number of the status code.
@@ -165,8 +59,8 @@ pub struct MethodMeters {
 
 /// Counters of all calls.
 #[derive(Debug)]
-pub struct GrpcMeters {
-    /// In the order of [`METHODS`].
+pub(crate) struct GrpcMeters {
+    /// In the order of [`Rpc::ALL`].
     pub methods: Vec<MethodMeters>,
     /// Bytes of messages from clients.
     pub received_bytes: Counter,
@@ -179,7 +73,7 @@ pub struct GrpcMeters {
 impl Default for GrpcMeters {
     fn default() -> Self {
         let bounds = HANDLING_BOUNDS_MS.map(Duration::from_millis);
-        let methods = METHODS.iter().map(|_| MethodMeters {
+        let methods = Rpc::ALL.iter().map(|_| MethodMeters {
             started: Counter::default(),
             handled: Default::default(),
             received: Counter::default(),
@@ -196,17 +90,21 @@ impl Default for GrpcMeters {
 }
 
 impl GrpcMeters {
-    /// A call begins. None: there is no such method.
-    pub fn begin(self: &Arc<Self>, path: &str, headers: &HeaderMap) -> Option<CallMeter> {
-        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        let method = METHODS.iter().position(|known| known.name == name && known.service == service)?;
+    /// Returns the counters of each RPC that the metrics show.
+    pub(crate) fn counted(&self) -> impl Iterator<Item = (Rpc, &MethodMeters)> {
+        Rpc::ALL.iter().copied().zip(&self.methods).filter(|(rpc, _)| is_counted(*rpc))
+    }
+
+    /// Counts the start of a call. Returns `None` for an RPC that the metrics do not show.
+    pub(crate) fn begin(self: &Arc<Self>, rpc: Rpc, headers: &HeaderMap) -> Option<CallMeter> {
+        let method = is_counted(rpc).then_some(rpc as usize)?;
         self.methods[method].started.add(1);
-        self.count_client(METHODS[method].shape, headers);
+        self.count_client(rpc.shape(), headers);
         Some(CallMeter { tally: Tally { meters: self.clone(), method }, began: Instant::now(), ended: false })
     }
 
     fn count_client(&self, shape: Shape, headers: &HeaderMap) {
-        let version = headers.get(super::CLIENT_API_VERSION).and_then(|value| value.to_str().ok());
+        let version = headers.get(super::metadata::CLIENT_API_VERSION).and_then(|value| value.to_str().ok());
         let version = version.filter(|version| !version.contains(['"', '\\']));
         let version = version.unwrap_or("unknown");
         let mut clients = self.clients[usize::from(shape != Shape::Unary)].lock();
@@ -218,7 +116,7 @@ impl GrpcMeters {
     }
 
     /// Calls by kind (`unary` or `stream`) and API version of the client.
-    pub fn clients(&self) -> Vec<(&'static str, String, u64)> {
+    pub(crate) fn clients(&self) -> Vec<(&'static str, String, u64)> {
         let mut rows = Vec::new();
         for (kind, clients) in ["unary", "stream"].into_iter().zip(&self.clients) {
             let clients = clients.lock();
@@ -226,6 +124,11 @@ impl GrpcMeters {
         }
         rows
     }
+}
+
+/// etcd does not serve reflection, so its metrics have no series for it.
+fn is_counted(rpc: Rpc) -> bool {
+    !matches!(rpc, Rpc::Reflection | Rpc::ReflectionAlpha)
 }
 
 /// Counts the messages of one call.
@@ -298,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn each_call_ends_once_whatever_becomes_of_it() {
         let meters = Arc::new(GrpcMeters::default());
-        let begin = || meters.begin("/etcdserverpb.KV/Put", &HeaderMap::new()).expect("a method");
+        let begin = || meters.begin(Rpc::Put, &HeaderMap::new()).expect("a method");
         begin().end(None);
         begin().end(Some(Code::Unavailable));
         drop(begin());
@@ -309,14 +212,6 @@ mod tests {
         expected[14] = 1;
         assert_eq!(handled(&meters, 0), expected);
         assert_eq!(meters.methods[0].handling.cumulative().1, 3);
-    }
-
-    #[test]
-    fn what_is_no_method_is_not_counted() {
-        let meters = Arc::new(GrpcMeters::default());
-        for path in ["/etcdserverpb.KV/Nothing", "/Put", "", "/etcdserverpb.KV/Put/"] {
-            assert!(meters.begin(path, &HeaderMap::new()).is_none(), "{path}");
-        }
     }
 
     #[test]

@@ -55,11 +55,10 @@ const SMALL_BYTES_MAX: usize = 128 * 1024;
 /// close.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// A handle to the budget, for the requests of one flow. Clones share the budget.
+/// A member's budget, which clones share. Each reservation counts for the [`Flow`] that makes it.
 #[derive(Clone, Debug)]
 pub(crate) struct ResponseBudget {
     state: Arc<Mutex<State>>,
-    flow: Flow,
 }
 
 /// The budget's metrics.
@@ -93,19 +92,13 @@ struct State {
 
 impl Default for ResponseBudget {
     fn default() -> Self {
-        let budget = Self { state: Arc::default(), flow: Flow::NONE };
+        let budget = Self { state: Arc::default() };
         budget.set_limit(RESPONSE_MEMORY_BYTES_DEFAULT);
         budget
     }
 }
 
 impl ResponseBudget {
-    /// Returns a handle whose reservations count for `flow`.
-    pub(crate) fn of(&self, flow: Flow) -> Self {
-        let state = self.state.clone();
-        Self { state, flow }
-    }
-
     /// Sets the limit, in bytes. To be called before the first reservation.
     pub(crate) fn set_limit(&self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -134,21 +127,21 @@ impl ResponseBudget {
     }
 
     /// Reserves `bytes` if they are free and no earlier request waits for them.
-    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn try_reserve(&self, flow: &Flow, bytes: usize) -> Option<Reservation> {
         if bytes <= EXEMPT_BYTES_MAX {
             return Some(Reservation::default());
         }
         let kind = Kind::of(bytes);
         let pool = &mut self.state.lock().pools[kind as usize];
-        pool.try_take(&self.flow, bytes).then(|| self.reservation(kind, bytes))
+        pool.try_take(flow, bytes).then(|| self.reservation(flow, kind, bytes))
     }
 
     /// Reserves `bytes` for an optional buffer, if memory is plentiful.
-    pub(crate) fn try_reserve_spare(&self, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn try_reserve_spare(&self, flow: &Flow, bytes: usize) -> Option<Reservation> {
         let pool = &mut self.state.lock().pools[Kind::Large as usize];
         pool.is_half_free_after(bytes).then(|| {
-            pool.take(&self.flow, bytes);
-            self.reservation(Kind::Large, bytes)
+            pool.take(flow, bytes);
+            self.reservation(flow, Kind::Large, bytes)
         })
     }
 
@@ -160,15 +153,16 @@ impl ResponseBudget {
         bytes: usize,
         timeout: Duration,
     ) -> Result<Reservation, ClientError> {
-        if let Some(reservation) = self.try_reserve(bytes) {
+        let flow = waiter.flow;
+        if let Some(reservation) = self.try_reserve(flow, bytes) {
             return Ok(reservation);
         }
         // Stalled connections are closed before that, which ends the wait.
-        let timeout = timeout + if self.flow.is_none() { Duration::ZERO } else { STALL_TIMEOUT };
-        let refusal = match Box::pin(waiter.wait_for(self.queue(bytes, timeout))).await {
+        let timeout = timeout + if flow.is_none() { Duration::ZERO } else { STALL_TIMEOUT };
+        let refusal = match Box::pin(waiter.wait_for(self.queue(flow, bytes, timeout))).await {
             Ok(Some(reservation)) => return Ok(reservation),
             Ok(None) => {
-                self.flow.refused();
+                flow.refused();
                 let text = "etcdserver: response memory budget exhausted";
                 ClientError::other(Code::ResourceExhausted, text)
             }
@@ -181,38 +175,39 @@ impl ResponseBudget {
     /// Reserves `bytes`, however long that takes: for the response to an applied write, which must not be
     /// refused. Such waiters are few, because writes reserve before they are proposed once the budget is
     /// under pressure.
-    pub(crate) async fn wait_for(&self, bytes: usize) -> Reservation {
-        if let Some(reservation) = self.try_reserve(bytes) {
+    pub(crate) async fn wait_for(&self, flow: &Flow, bytes: usize) -> Reservation {
+        if let Some(reservation) = self.try_reserve(flow, bytes) {
             return reservation;
         }
         loop {
-            if let Some(reservation) = self.queue(bytes, Duration::MAX).await {
+            if let Some(reservation) = self.queue(flow, bytes, Duration::MAX).await {
                 return reservation;
             }
         }
     }
 
     /// Waits in the pool's queue. Returns `None` once the pool has made no progress for `timeout`.
-    async fn queue(&self, bytes: usize, timeout: Duration) -> Option<Reservation> {
+    async fn queue(&self, flow: &Flow, bytes: usize, timeout: Duration) -> Option<Reservation> {
         kelson_storage::cover!("response_waited_for_memory");
-        let (kind, _wait) = (Kind::of(bytes), self.flow.wait());
+        let kind = Kind::of(bytes);
+        let _wait = flow.wait();
         let (admit, admitted) = oneshot::channel();
-        let number = self.state.lock().pools[kind as usize].enqueue(&self.flow, bytes, admit);
-        let mut ticket = Ticket { budget: self, kind, bytes, number, admitted };
+        let number = self.state.lock().pools[kind as usize].enqueue(flow, bytes, admit);
+        let mut ticket = Ticket { budget: self, flow, kind, bytes, number, admitted };
         let (mut seen, mut since) = (self.state.lock().pools[kind as usize].progress, Instant::now());
         loop {
             if let Ok(answer) = tokio::time::timeout(CHECK_EVERY, &mut ticket.admitted).await {
-                return answer.ok().map(|()| self.reservation(kind, bytes));
+                return answer.ok().map(|()| self.reservation(flow, kind, bytes));
             }
             let (progress, stalled) = {
                 let pool = &mut self.state.lock().pools[kind as usize];
                 (pool.progress, pool.stalled_holder())
             };
-            if let Some((flow, held_bytes)) = stalled {
-                flow.evict(held_bytes);
+            if let Some((holder, held_bytes)) = stalled {
+                holder.evict(held_bytes);
             }
             // A client that has paused is the cause of its own wait, and would not read a refusal either.
-            if progress != seen || self.flow.is_stalled(CHECK_EVERY) {
+            if progress != seen || flow.is_stalled(CHECK_EVERY) {
                 (seen, since) = (progress, Instant::now());
             } else if since.elapsed() >= timeout {
                 return None;
@@ -221,13 +216,13 @@ impl ResponseBudget {
     }
 
     /// Counts `bytes` even beyond the limit: for the small response that apply has already read for a write.
-    pub(crate) fn charge(&self, bytes: usize) -> Reservation {
+    pub(crate) fn charge(&self, flow: &Flow, bytes: usize) -> Reservation {
         if bytes <= EXEMPT_BYTES_MAX {
             return Reservation::default();
         }
         let kind = Kind::of(bytes);
-        self.state.lock().pools[kind as usize].take(&self.flow, bytes);
-        self.reservation(kind, bytes)
+        self.state.lock().pools[kind as usize].take(flow, bytes);
+        self.reservation(flow, kind, bytes)
     }
 
     /// Bytes that one sort may use while it runs.
@@ -237,14 +232,14 @@ impl ResponseBudget {
 
     /// Counts one sort's scratch memory. It is always free, because sorts run only in long reads, which are
     /// limited.
-    pub(crate) fn scratch(&self) -> Reservation {
+    pub(crate) fn scratch(&self, flow: &Flow) -> Reservation {
         let bytes = self.scratch_bytes();
-        self.state.lock().pools[Kind::Scratch as usize].take(&self.flow, bytes);
-        self.reservation(Kind::Scratch, bytes)
+        self.state.lock().pools[Kind::Scratch as usize].take(flow, bytes);
+        self.reservation(flow, Kind::Scratch, bytes)
     }
 
-    fn reservation(&self, kind: Kind, bytes: usize) -> Reservation {
-        Reservation { held: Some((self.clone(), kind)), bytes }
+    fn reservation(&self, flow: &Flow, kind: Kind, bytes: usize) -> Reservation {
+        Reservation { held: Some((self.clone(), flow.clone(), kind)), bytes }
     }
 }
 
@@ -252,6 +247,7 @@ impl ResponseBudget {
 /// meanwhile.
 struct Ticket<'a> {
     budget: &'a ResponseBudget,
+    flow: &'a Flow,
     kind: Kind,
     bytes: usize,
     number: u64,
@@ -263,18 +259,18 @@ impl Drop for Ticket<'_> {
         if self.admitted.is_terminated() {
             return;
         }
-        let (pool, flow) = (&mut self.budget.state.lock().pools[self.kind as usize], &self.budget.flow);
+        let pool = &mut self.budget.state.lock().pools[self.kind as usize];
         let is_admitted =
-            pool.waiting.cancel(flow.key(), self.number).is_none() && self.admitted.try_recv().is_ok();
+            pool.waiting.cancel(self.flow.key(), self.number).is_none() && self.admitted.try_recv().is_ok();
         // Releasing nothing still admits the requests that were queued behind this one.
-        pool.release(flow, if is_admitted { self.bytes } else { 0 });
+        pool.release(self.flow, if is_admitted { self.bytes } else { 0 });
     }
 }
 
 /// Bytes of the budget, freed on drop. The default holds none.
 #[derive(Debug, Default)]
 pub(crate) struct Reservation {
-    held: Option<(ResponseBudget, Kind)>,
+    held: Option<(ResponseBudget, Flow, Kind)>,
     bytes: usize,
 }
 
@@ -287,36 +283,36 @@ impl Reservation {
     /// The flow that it counts for.
     pub(crate) fn flow(&self) -> &Flow {
         static NO_FLOW: Flow = Flow::NONE;
-        self.held.as_ref().map_or(&NO_FLOW, |(budget, _)| &budget.flow)
+        self.held.as_ref().map_or(&NO_FLOW, |(_, flow, _)| flow)
     }
 
     /// Records that the client has taken a part of the response.
     pub(crate) fn advance(&self) {
-        if let Some((budget, kind)) = &self.held {
+        if let Some((budget, _, kind)) = &self.held {
             budget.state.lock().pools[*kind as usize].progress += 1;
         }
     }
 
     /// Returns a reservation of exactly `bytes`: a part of this one, or else a new one if that is free
     /// immediately.
-    pub(crate) fn try_resize(mut self, budget: &ResponseBudget, bytes: usize) -> Option<Self> {
+    pub(crate) fn try_resize(mut self, budget: &ResponseBudget, flow: &Flow, bytes: usize) -> Option<Self> {
         match (&self.held, self.bytes.checked_sub(bytes)) {
-            (Some((holder, kind)), Some(excess)) => {
-                holder.state.lock().pools[*kind as usize].release(&holder.flow, excess);
+            (Some((holder, held_for, kind)), Some(excess)) => {
+                holder.state.lock().pools[*kind as usize].release(held_for, excess);
                 self.bytes = bytes;
                 Some(self)
             }
             _ => {
                 drop(self);
-                budget.try_reserve(bytes)
+                budget.try_reserve(flow, bytes)
             }
         }
     }
 
     /// Adds `bytes` for an optional buffer to a reservation in the large pool, if memory is plentiful.
     pub(crate) fn try_add_spare(&mut self, bytes: usize) -> bool {
-        if let Some((budget, Kind::Large)) = &self.held
-            && let Some(mut spare) = budget.try_reserve_spare(bytes)
+        if let Some((budget, flow, Kind::Large)) = &self.held
+            && let Some(mut spare) = budget.try_reserve_spare(flow, bytes)
         {
             self.bytes += std::mem::take(&mut spare.bytes);
             return true;
@@ -327,8 +323,8 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if let Some((budget, kind)) = &self.held {
-            budget.state.lock().pools[*kind as usize].release(&budget.flow, self.bytes);
+        if let Some((budget, flow, kind)) = &self.held {
+            budget.state.lock().pools[*kind as usize].release(flow, self.bytes);
         }
     }
 }

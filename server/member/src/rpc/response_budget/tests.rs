@@ -17,20 +17,20 @@ fn budget() -> ResponseBudget {
     budget
 }
 
-async fn reserve(budget: &ResponseBudget, bytes: usize) -> Result<Reservation, ClientError> {
-    let waiter = Waiter { backlog: &Backlog::default(), flow: &budget.flow, bytes: 0 };
+async fn reserve(budget: &ResponseBudget, flow: &Flow, bytes: usize) -> Result<Reservation, ClientError> {
+    let waiter = Waiter { backlog: &Backlog::default(), flow, bytes: 0 };
     budget.reserve(waiter, bytes, TIMEOUT).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_are_admitted_in_order_and_small_ones_do_not_wait_for_large_ones() {
     let budget = budget();
-    let held = budget.try_reserve(8 * MIB).unwrap();
-    let mut first = pin!(reserve(&budget, 9 * MIB));
-    let mut second = pin!(reserve(&budget, 2 * MIB));
+    let held = budget.try_reserve(&Flow::NONE, 8 * MIB).unwrap();
+    let mut first = pin!(reserve(&budget, &Flow::NONE, 9 * MIB));
+    let mut second = pin!(reserve(&budget, &Flow::NONE, 2 * MIB));
     assert!(poll!(&mut first).is_pending());
     assert!(poll!(&mut second).is_pending(), "it fits, but must not overtake");
-    assert!(budget.try_reserve(SMALL_BYTES_MAX).is_some());
+    assert!(budget.try_reserve(&Flow::NONE, SMALL_BYTES_MAX).is_some());
     drop(held);
     let first = first.await.unwrap();
     assert!(poll!(&mut second).is_pending());
@@ -42,9 +42,9 @@ async fn requests_are_admitted_in_order_and_small_ones_do_not_wait_for_large_one
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_request_holds_nothing_and_blocks_no_other() {
     let budget = budget();
-    let held = budget.try_reserve(8 * MIB).unwrap();
-    let mut queued = Box::pin(budget.wait_for(9 * MIB));
-    let mut admitted = Box::pin(budget.wait_for(MIB));
+    let held = budget.try_reserve(&Flow::NONE, 8 * MIB).unwrap();
+    let mut queued = Box::pin(budget.wait_for(&Flow::NONE, 9 * MIB));
+    let mut admitted = Box::pin(budget.wait_for(&Flow::NONE, MIB));
     assert!(poll!(&mut queued).is_pending() && poll!(&mut admitted).is_pending());
     drop(queued);
     assert_eq!(budget.usage().reserved_bytes, 9 * MIB);
@@ -55,9 +55,9 @@ async fn a_cancelled_request_holds_nothing_and_blocks_no_other() {
 #[tokio::test(start_paused = true)]
 async fn requests_wait_while_the_pool_is_read_and_only_applied_writes_wait_after_that() {
     let budget = budget();
-    let held = budget.try_reserve(10 * MIB).unwrap();
-    let mut queued = futures::future::join_all((0..2000).map(|_| reserve(&budget, MIB)));
-    let mut applied = pin!(budget.wait_for(MIB));
+    let held = budget.try_reserve(&Flow::NONE, 10 * MIB).unwrap();
+    let mut queued = futures::future::join_all((0..2000).map(|_| reserve(&budget, &Flow::NONE, MIB)));
+    let mut applied = pin!(budget.wait_for(&Flow::NONE, MIB));
     assert!(poll!(&mut applied).is_pending());
     for _ in 0..5 {
         assert!(tokio::time::timeout(TIMEOUT / 2, &mut queued).await.is_err());
@@ -76,46 +76,46 @@ async fn requests_wait_while_the_pool_is_read_and_only_applied_writes_wait_after
 #[test]
 fn a_response_larger_than_its_pool_needs_a_quarter_of_it_and_is_the_last_to_be_admitted() {
     let budget = budget();
-    let (_slow, other) = (budget.try_reserve(7 * MIB), budget.try_reserve(MIB));
-    assert!(budget.try_reserve(20 * MIB).is_none());
+    let (_slow, other) = (budget.try_reserve(&Flow::NONE, 7 * MIB), budget.try_reserve(&Flow::NONE, MIB));
+    assert!(budget.try_reserve(&Flow::NONE, 20 * MIB).is_none());
     drop(other);
-    let _oversized = budget.try_reserve(20 * MIB).unwrap();
-    assert!(budget.try_reserve(MIB).is_none());
+    let _oversized = budget.try_reserve(&Flow::NONE, 20 * MIB).unwrap();
+    assert!(budget.try_reserve(&Flow::NONE, MIB).is_none());
 }
 
 #[test]
 fn optional_buffers_leave_half_of_the_pool_and_resizing_frees_the_excess() {
     let budget = budget();
-    let mut held = budget.try_reserve(2 * MIB).unwrap();
+    let mut held = budget.try_reserve(&Flow::NONE, 2 * MIB).unwrap();
     assert!(held.try_add_spare(3 * MIB));
     assert!(!held.try_add_spare(1) && !budget.is_under_pressure());
-    let held = held.try_resize(&budget, MIB).unwrap();
+    let held = held.try_resize(&budget, &Flow::NONE, MIB).unwrap();
     assert_eq!(budget.usage().reserved_bytes, MIB);
-    let held = held.try_resize(&budget, 6 * MIB).unwrap();
+    let held = held.try_resize(&budget, &Flow::NONE, 6 * MIB).unwrap();
     assert!(budget.is_under_pressure());
     drop(held);
     assert_eq!(budget.usage().reserved_bytes, 0);
 }
 
-/// Returns a handle of `budget` for a new connection, and that connection.
-fn connect(budget: &ResponseBudget, fairness: &Fairness) -> (ResponseBudget, Arc<Connection>) {
+/// Returns the flow of a new connection, and that connection.
+fn connect(fairness: &Fairness) -> (Flow, Arc<Connection>) {
     let connection = Arc::default();
-    (budget.of(fairness.flow(&connection, None)), connection)
+    (fairness.flow(&connection, None), connection)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_heavy_flow_leaves_a_quarter() {
     let (budget, fairness) = (budget(), Fairness::new(1));
-    let (heavy, _) = connect(&budget, &fairness);
-    let light = budget.of(fairness.flow(&Arc::default(), Some(&"light".into())));
-    let held: Vec<_> = std::iter::from_fn(|| heavy.try_reserve(MIB)).collect();
+    let (heavy, _) = connect(&fairness);
+    let light = fairness.flow(&Arc::default(), Some(&"light".into()));
+    let held: Vec<_> = std::iter::from_fn(|| budget.try_reserve(&heavy, MIB)).collect();
     assert_eq!(held.len(), 7);
-    let mut queued: Vec<_> = (0..100).map(|_| Box::pin(reserve(&heavy, MIB))).collect();
+    let mut queued: Vec<_> = (0..100).map(|_| Box::pin(reserve(&budget, &heavy, MIB))).collect();
     for request in &mut queued {
         assert!(poll!(request).is_pending());
     }
-    let first = light.try_reserve(3 * MIB).unwrap();
-    let mut larger = Box::pin(reserve(&light, 4 * MIB));
+    let first = budget.try_reserve(&light, 3 * MIB).unwrap();
+    let mut larger = Box::pin(reserve(&budget, &light, 4 * MIB));
     assert!(poll!(&mut larger).is_pending());
     drop((first, held));
     drop((larger.now_or_never().unwrap().unwrap(), queued));
@@ -124,7 +124,7 @@ async fn a_heavy_flow_leaves_a_quarter() {
 
 /// A connection with a response that it has not read yet.
 struct Holder {
-    budget: ResponseBudget,
+    flow: Flow,
     connection: Arc<Connection>,
     response: Option<(Reservation, Unread)>,
     is_reading: bool,
@@ -140,16 +140,16 @@ async fn closed(
 ) -> (Option<bool>, Vec<usize>) {
     let (budget, fairness) = (budget(), Fairness::new(1));
     let hold = |(kib, is_reading): &(usize, bool)| {
-        let (budget, connection) = connect(&budget, &fairness);
+        let (flow, connection) = connect(&fairness);
         Holder {
-            response: Some((budget.charge(kib * 1024), budget.flow.unread())),
+            response: Some((budget.charge(&flow, kib * 1024), flow.unread())),
             is_reading: *is_reading,
-            budget,
+            flow,
             connection,
         }
     };
     let mut holders: Vec<_> = holders.iter().map(hold).collect();
-    let waiter = waiting.map_or_else(|| connect(&budget, &fairness).0, |at| holders[at].budget.clone());
+    let waiter = waiting.map_or_else(|| connect(&fairness).0, |at| holders[at].flow.clone());
     let reading = async {
         for _ in 0..seconds * 10 {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -164,7 +164,7 @@ async fn closed(
         }
     };
     let outcome = tokio::select! {
-        reserved = reserve(&waiter, 2 * MIB) => Some(reserved.is_ok()),
+        reserved = reserve(&budget, &waiter, 2 * MIB) => Some(reserved.is_ok()),
         () = reading => None,
     };
     let closed = (0..holders.len()).filter(|at| holders[*at].response.is_none());
@@ -196,7 +196,7 @@ async fn stalled_connections_are_closed_only_if_they_hold_much_and_that_admits_a
 #[test]
 fn more_connections_do_not_give_a_client_the_whole_pool() {
     let (budget, fairness) = (budget(), Fairness::new(1));
-    let held: Vec<_> = std::iter::from_fn(|| connect(&budget, &fairness).0.try_reserve(MIB)).collect();
-    let light = budget.of(fairness.flow(&Arc::default(), Some(&"light".into())));
-    assert!(held.len() == 8 && light.try_reserve(2 * MIB).is_some());
+    let held: Vec<_> = std::iter::from_fn(|| budget.try_reserve(&connect(&fairness).0, MIB)).collect();
+    let light = fairness.flow(&Arc::default(), Some(&"light".into()));
+    assert!(held.len() == 8 && budget.try_reserve(&light, 2 * MIB).is_some());
 }

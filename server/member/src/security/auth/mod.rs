@@ -1,7 +1,7 @@
 //! Authentication: turns a request's [`Credentials`] into a user name. The users and their permissions are
 //! replicated state in [`kelson_storage::auth`], and `api/services/access.rs` connects the two.
 //!
-//! [`policy`] says what each RPC and HTTP route requires. `tokens/` issues and verifies tokens,
+//! [`policy`] says what each plain HTTP route requires. `tokens/` issues and verifies tokens,
 //! `passwords.rs` hashes and verifies passwords off the runtime, and [`audit`] writes the audit log.
 //! [`startup`] makes the changes that a member's start calls for, among them a [`root_reset`].
 //! `time_exchange.rs` compares the members' clocks.

@@ -15,8 +15,9 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::watch::far_ahead::REVISIONS_AHEAD_MAX;
 use crate::watch::stream::STREAM_REQUESTS_MAX;
+use crate::watch::stream::WatchRequestError;
 use crate::watch::testing::world::{Chronicle, IDENTITY, World};
-use crate::watch::{WatchHub, WatchOptions, WatchRequestError, WatchResponses};
+use crate::watch::{WatchHub, WatchOptions, WatchResponses};
 
 const INTERVAL: Duration = Duration::from_secs(600);
 

@@ -10,7 +10,7 @@ use kelson_storage::command::Command;
 use prost::Message;
 use tracing::info;
 
-use crate::api::services::ServiceContext;
+use crate::api::services::Call;
 use crate::security::auth::new_token_key;
 
 /// Characters of a change that the log shows.
@@ -20,9 +20,9 @@ const DESCRIPTION_CHARS_MAX: usize = 512;
 macro_rules! handlers {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident;)*) => {$(
         $(#[$doc])*
-        pub(crate) async fn $name(context: &ServiceContext, request: pb::$request) -> Result<pb::$response, ClientError> {
-            context.check_request_size(request.encoded_len())?;
-            let header = propose(context, request.into_change()?).await?;
+        pub(crate) async fn $name(call: &Call, request: pb::$request) -> Result<pb::$response, ClientError> {
+            call.check_request_size(request.encoded_len())?;
+            let header = propose(call, request.into_change()?).await?;
             Ok(pb::$response { header })
         }
     )*};
@@ -49,60 +49,56 @@ handlers! {
 
 /// Enables auth. It needs a user `root` with the role `root`.
 pub(crate) async fn enable(
-    context: &ServiceContext,
+    call: &Call,
     _: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, ClientError> {
     let token_key = Some(new_token_key()?);
-    let header = propose(context, AuthChange::Enable { token_key }).await?;
+    let header = propose(call, AuthChange::Enable { token_key }).await?;
     Ok(pb::AuthEnableResponse { header })
 }
 
 /// Adds a user. As in etcd, `hashedPassword` is ignored.
 pub(crate) async fn user_add(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, ClientError> {
-    context.check_request_size(request.encoded_len())?;
+    call.check_request_size(request.encoded_len())?;
     let hash = if has_password(&request) {
-        Some(context.shared.authenticator.passwords.hash(context.waiter(), request.password, None).await?)
+        Some(call.authenticator.passwords.hash(call.waiter(), request.password, None).await?)
     } else {
         None
     };
     let user = request.name;
-    let header = propose(context, AuthChange::UserAdd { user, hash }).await?;
+    let header = propose(call, AuthChange::UserAdd { user, hash }).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
 
 /// Changes a user's password, which voids the user's tokens. Without a password, `hashedPassword` is stored
 /// as it is.
 pub(crate) async fn user_change_password(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, ClientError> {
-    context.check_request_size(request.encoded_len())?;
+    call.check_request_size(request.encoded_len())?;
     let is_given = !(request.password.is_empty() && request.hashed_password.is_empty());
-    check_password_change(context, &request.name, is_given).await?;
+    check_password_change(call, &request.name, is_given).await?;
     let hash = if request.password.is_empty() {
         hashed_password(&request.hashed_password)?
     } else {
-        let current = (context.reader().auth().user(&request.name)).and_then(|user| user.hash.clone());
-        context.shared.authenticator.passwords.hash(context.waiter(), request.password, current).await?
+        let current = (call.reader().auth().user(&request.name)).and_then(|user| user.hash.clone());
+        call.authenticator.passwords.hash(call.waiter(), request.password, current).await?
     };
     let user = request.name;
-    let header = propose(context, AuthChange::UserChangePassword { user, hash }).await?;
+    let header = propose(call, AuthChange::UserChangePassword { user, hash }).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
 
 /// Refuses a change after which the new password would not work. Apply would succeed, as etcd does, and must
 /// keep doing so for the entries of existing logs.
-async fn check_password_change(
-    context: &ServiceContext,
-    name: &str,
-    is_given: bool,
-) -> Result<(), ClientError> {
+async fn check_password_change(call: &Call, name: &str, is_given: bool) -> Result<(), ClientError> {
     // The user may just have been added or replaced through another member.
-    context.read_barrier().await?;
-    let logs_in = (context.reader().auth().user(name)).map(|user| user.hash.is_some());
+    call.read_barrier().await?;
+    let logs_in = (call.reader().auth().user(name)).map(|user| user.hash.is_some());
     match (logs_in, is_given) {
         (Some(false), true) => Err(ClientError::other(
             Code::FailedPrecondition,
@@ -117,14 +113,11 @@ async fn check_password_change(
     }
 }
 
-async fn propose(
-    context: &ServiceContext,
-    change: AuthChange,
-) -> Result<Option<ResponseHeader>, ClientError> {
+async fn propose(call: &Call, change: AuthChange) -> Result<Option<ResponseHeader>, ClientError> {
     // `Debug` hides the hashes and the key.
     let description: String = format!("{change:?}").chars().take(DESCRIPTION_CHARS_MAX).collect();
-    let (header, _) = context.propose(Command::Auth(Box::new(change))).await?;
-    let by = context.actor().map(|actor| bounded(&*actor.name));
+    let (header, _) = call.propose(Command::Auth(Box::new(change))).await?;
+    let by = call.actor().map(|actor| bounded(&*actor.name));
     info!(change = ascii(&description), by, "changed users or roles");
     Ok(Some(header))
 }

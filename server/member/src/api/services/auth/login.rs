@@ -10,7 +10,7 @@ use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::AuthChange;
 use kelson_storage::command::Command;
 
-use crate::api::services::ServiceContext;
+use crate::api::services::Call;
 use crate::api::services::failover::unable_until;
 use crate::security::auth::{Now, new_token_key};
 
@@ -27,8 +27,8 @@ const CUT_OFF_TIMEOUTS: u32 = 2;
 
 /// Waits until this member has applied all that is committed. Returns `false` if it has no leader to catch up
 /// with.
-async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
-    let node = &context.node;
+async fn catch_up(call: &Call) -> Result<bool, ClientError> {
+    let node = &call.node;
     let leaderless = async {
         let mut leaders = node.leader_changes();
         while leaders.wait_for(|(leader, _)| *leader == 0).await.is_ok() {
@@ -41,14 +41,14 @@ async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
     };
     // A Go client that gets here has spent its time on attempts that were turned away, and cannot afford
     // `LEADER_WAIT_MAX` too.
-    let is_served_locally = context.shared.failover.is_enabled() && context.caller.failover_wait.is_none();
+    let is_served_locally = call.failover.is_enabled() && call.caller.failover_wait.is_none();
     let long_cut_off = unable_until(node, |state| {
         (state.cause == InabilityCause::NoLeader)
             .then(|| state.since + CUT_OFF_TIMEOUTS * node.election_timeout())
     });
     tokio::select! {
         biased;
-        caught_up = context.unless_unable(node.read_index()) => caught_up.map(|()| true),
+        caught_up = call.unless_unable(node.read_index()) => caught_up.map(|()| true),
         () = leaderless => Ok(false),
         _ = long_cut_off, if is_served_locally => Ok(false),
     }
@@ -57,14 +57,14 @@ async fn catch_up(context: &ServiceContext) -> Result<bool, ClientError> {
 /// Exchanges a user name and password for a token. It writes nothing to the log, except that it creates the
 /// key of simple tokens if there is none.
 pub(crate) async fn authenticate(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, ClientError> {
     let pb::AuthenticateRequest { name, password } = request;
-    let authenticator = &context.shared.authenticator;
-    let has_leader = catch_up(context).await?;
+    let authenticator = &call.authenticator;
+    let has_leader = catch_up(call).await?;
     let stored_hash = || {
-        let auth = context.reader().auth();
+        let auth = call.reader().auth();
         if !auth.is_enabled() {
             return Err(ClientError::AuthNotEnabled);
         }
@@ -73,7 +73,7 @@ pub(crate) async fn authenticate(
         Ok((hash, auth))
     };
     let (verified, _) = stored_hash()?;
-    if !authenticator.passwords.verify(context.waiter(), password, verified.clone()).await? {
+    if !authenticator.passwords.verify(call.waiter(), password, verified.clone()).await? {
         tracing::info!(user = bounded(&name), "invalid password");
         return Err(ClientError::AuthFailed);
     }
@@ -89,7 +89,7 @@ pub(crate) async fn authenticate(
         }
         if !authenticator.tokens.lacks_key(&auth) {
             return Ok(pb::AuthenticateResponse {
-                header: Some(context.header_now()),
+                header: Some(call.header_now()),
                 token: authenticator.tokens.issue(&auth, &name, Now::read())?,
             });
         }
@@ -98,6 +98,6 @@ pub(crate) async fn authenticate(
         }
         draws += 1;
         let change = AuthChange::SetTokenKey { token_key: new_token_key()? };
-        context.propose(Command::Auth(Box::new(change))).await?;
+        call.propose(Command::Auth(Box::new(change))).await?;
     }
 }

@@ -11,12 +11,12 @@ use std::time::Duration;
 pub(crate) use self::changes::*;
 pub(crate) use self::login::authenticate;
 pub(crate) use self::queries::*;
-use super::ServiceContext;
+use super::Member;
 
 /// Keeps the token clocks and the grace periods of retired keys current, for as long as the member serves.
-pub(crate) async fn maintain_tokens(context: Arc<ServiceContext>) {
+pub(crate) async fn maintain_tokens(member: Arc<Member>) {
     loop {
-        context.shared.authenticator.time_exchange.tick(&context.node);
+        member.authenticator.time_exchange.tick(&member.node);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

@@ -1,7 +1,6 @@
 //! Election's Observe RPC: streams the leader's value, each change to it, and then the next leader's.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -14,19 +13,19 @@ use kelson_shared::rpc::errors::ClientError;
 use prost::Message;
 
 use super::wait_queue;
-use crate::api::services::{ServiceContext, kv};
+use crate::api::services::{Call, kv};
 use crate::watch::{REASON_NEW_PASSWORD, WatchResponses};
 
 /// Tells who leads, from now on. Waits while nobody does; ends when the watch below it ends. The first read
 /// precedes the stream, so that a denial is the outcome of the call, which the audit log records.
 pub(crate) async fn observe(
-    context: Arc<ServiceContext>,
+    call: Call,
     request: LeaderRequest,
 ) -> Result<BoxStream<'static, Result<LeaderResponse, ClientError>>, ClientError> {
     let prefix = wait_queue::prefix_of(&request.name);
-    let first_read = kv::range(&context, wait_queue::oldest(&prefix)).await;
+    let first_read = kv::range(&call, wait_queue::oldest(&prefix)).await;
     let observer = Observer {
-        context,
+        call,
         prefix,
         first_read: Some(first_read.map_err(ClientError::without_code)?),
         followed: None,
@@ -44,7 +43,7 @@ pub(crate) async fn observe(
 }
 
 struct Observer {
-    context: Arc<ServiceContext>,
+    call: Call,
     prefix: Bytes,
     /// The oldest key below the prefix when the call began, until the search for the first leader takes it.
     first_read: Option<pb::RangeResponse>,
@@ -87,7 +86,7 @@ impl Observer {
     async fn find_leader(&mut self) -> Result<Option<LeaderResponse>, ClientError> {
         let read = match self.first_read.take() {
             Some(read) => read,
-            None => kv::range(&self.context, wait_queue::oldest(&self.prefix)).await?,
+            None => kv::range(&self.call, wait_queue::oldest(&self.prefix)).await?,
         };
         let revision = wait_queue::revision_of(read.header.as_ref());
         let Some(encoded) = read.kvs.into_iter().next() else {
@@ -100,7 +99,7 @@ impl Observer {
 
     /// Nobody led as of `revision`: the first put below the prefix makes a leader.
     async fn wait_for_leader(&mut self, revision: i64) -> Result<Option<LeaderResponse>, ClientError> {
-        let mut watch = wait_queue::watch_puts_below(&self.context, &self.prefix, revision + 1)?;
+        let mut watch = wait_queue::watch_puts_below(&self.call, &self.prefix, revision + 1)?;
         while let Some(response) = next_of(&mut watch).await? {
             let Some(event) = response.events.first() else {
                 continue;
@@ -118,7 +117,7 @@ impl Observer {
 
     fn follow_from(&mut self, key: Bytes, revision: i64) -> Result<(), ClientError> {
         let create = pb::WatchCreateRequest { key, start_revision: revision, ..Default::default() };
-        self.followed = Some(wait_queue::watch_from(&self.context, create)?);
+        self.followed = Some(wait_queue::watch_from(&self.call, create)?);
         Ok(())
     }
 }

@@ -4,7 +4,6 @@
 //! take away the place or the lock of another call. So a withdrawal deletes the key only as its own call has
 //! written it, and a call claims a key that another has written by writing it again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use kelson_shared::rpc::errors::{ClientError, Code};
 use super::wait_queue::{
     self, Place, created_at, delete_op, oldest, pair, pairs_read, range_op, revision_of, single,
 };
-use crate::api::services::{ServiceContext, kv};
+use crate::api::services::{Call, kv};
 
 /// How often a withdrawal is tried while the member has no leader, and the pause after each attempt.
 const WITHDRAWAL_ATTEMPTS: u32 = 60;
@@ -32,11 +31,7 @@ pub(super) struct Turn {
 }
 
 /// Waits until it is the turn of `place`. Without a `value`, an existing key keeps its own.
-pub(super) async fn take(
-    context: &Arc<ServiceContext>,
-    place: &Place,
-    value: Option<Bytes>,
-) -> Result<Turn, ClientError> {
+pub(super) async fn take(call: &Call, place: &Place, value: Option<Bytes>) -> Result<Turn, ClientError> {
     let mut has_lost_claim = false;
     loop {
         let request = pb::TxnRequest {
@@ -44,7 +39,7 @@ pub(super) async fn take(
             success: vec![place.put(value.clone().unwrap_or_default()), read_owner(place)],
             failure: vec![range_op(single(&place.key)), read_owner(place)],
         };
-        let mut entered = kv::txn(context, request).await?;
+        let mut entered = kv::txn(call, request).await?;
         let found = first(pairs_read(&entered, 0))?;
         let since = (found.as_ref()).map_or(revision_of(entered.header.as_ref()), |own| own.create_revision);
         let mut waiter = None;
@@ -52,9 +47,9 @@ pub(super) async fn take(
             let new_value = value.clone().filter(|value| *value != own.value);
             if new_value.is_some()
                 || must_wait(&entered, since)?
-                || may_have_waited(context, place, own.mod_revision).await
+                || may_have_waited(call, place, own.mod_revision).await
             {
-                let (own_context, place) = (context.clone(), place.clone());
+                let (own_call, place) = (call.clone(), place.clone());
                 // The first claim requires an unchanged key, so that it cannot displace a later call if it
                 // commits late. Of several simultaneous calls, only one finds the key unchanged. Their second
                 // claims require only that the key exists, or N calls would need N rounds.
@@ -63,9 +58,9 @@ pub(super) async fn take(
                     true => created_at(&place.key, since),
                 };
                 // The claim voids the earlier withdrawals, so it needs its own even if the caller leaves now.
-                let claiming = context.tasks.spawn(async move {
-                    let claimed = claim(&own_context, &place, condition, new_value).await?;
-                    let waiter = Waiter::after(&own_context, &place, since, &claimed)?;
+                let claiming = call.tasks.spawn(async move {
+                    let claimed = claim(&own_call, &place, condition, new_value).await?;
+                    let waiter = Waiter::after(&own_call, &place, since, &claimed)?;
                     Ok::<_, ClientError>((claimed, waiter))
                 });
                 (entered, waiter) = claiming.await.map_err(|_stopping| ClientError::Stopped)??;
@@ -76,7 +71,7 @@ pub(super) async fn take(
                 }
             }
         } else {
-            waiter = Waiter::after(context, place, since, &entered)?;
+            waiter = Waiter::after(call, place, since, &entered)?;
         }
         let confirmed = match waiter {
             Some(waiter) => wait(waiter, since).await?,
@@ -89,14 +84,14 @@ pub(super) async fn take(
 /// Waits with the key that was created at revision `since`. Returns the header of the read that confirms its
 /// turn.
 async fn wait(mut waiter: Waiter, since: i64) -> Result<Option<pb::ResponseHeader>, ClientError> {
-    let (context, place) = (&waiter.context, &waiter.place);
-    wait_queue::wait_for_turn(context, &place.prefix, since).await?;
-    let read = kv::range(context, single(&place.key)).await?;
+    let (call, place) = (&waiter.call, &waiter.place);
+    wait_queue::wait_for_turn(call, &place.prefix, since).await?;
+    let read = kv::range(call, single(&place.key)).await?;
     let exists = match first(&read.kvs)?.filter(|own| own.create_revision == since) {
         // Another call has claimed the key meanwhile, and may still withdraw it. The key has its turn and
         // keeps its value, so this claim harms no later call.
         Some(own) if own.mod_revision != waiter.written => {
-            claim(context, place, created_at(&place.key, since), None).await?.succeeded
+            claim(call, place, created_at(&place.key, since), None).await?.succeeded
         }
         own => own.is_some(),
     };
@@ -121,7 +116,7 @@ fn must_wait(txn: &pb::TxnResponse, since: i64) -> Result<bool, ClientError> {
 /// Writes the key again if `condition` holds, with a new `value` or its own. That voids the withdrawals of
 /// all earlier calls.
 async fn claim(
-    context: &ServiceContext,
+    call: &Call,
     place: &Place,
     condition: pb::Compare,
     value: Option<Bytes>,
@@ -139,14 +134,14 @@ async fn claim(
         success: vec![put, read_owner(place)],
         failure: Vec::new(),
     };
-    kv::txn(context, request).await
+    kv::txn(call, request).await
 }
 
 /// Whether the line had an older key at `revision`, or a compaction hides that. Otherwise the call that wrote
 /// the key at that revision has no withdrawal.
-async fn may_have_waited(context: &ServiceContext, place: &Place, revision: i64) -> bool {
+async fn may_have_waited(call: &Call, place: &Place, revision: i64) -> bool {
     let request = pb::RangeRequest { revision, ..oldest(&place.prefix) };
-    let owner = kv::range(context, request).await.and_then(|read| first(&read.kvs));
+    let owner = kv::range(call, request).await.and_then(|read| first(&read.kvs));
     !owner.is_ok_and(|owner| owner.is_some_and(|owner| owner.key == place.key))
 }
 
@@ -170,7 +165,7 @@ fn withdrawal(place: &Place, written: i64) -> pb::TxnRequest {
 
 /// Sends its [`withdrawal`] when it is dropped before it is done, whatever the reason.
 struct Waiter {
-    context: Arc<ServiceContext>,
+    call: Call,
     place: Place,
     /// The revision at which its call has written the key.
     written: i64,
@@ -180,13 +175,13 @@ struct Waiter {
 impl Waiter {
     /// Returns the waiter of a call whose `txn` has written the key, if that call must wait.
     fn after(
-        context: &Arc<ServiceContext>,
+        call: &Call,
         place: &Place,
         since: i64,
         txn: &pb::TxnResponse,
     ) -> Result<Option<Self>, ClientError> {
         Ok(must_wait(txn, since)?.then(|| Self {
-            context: context.clone(),
+            call: call.clone(),
             place: place.clone(),
             written: revision_of(txn.header.as_ref()),
             is_done: false,
@@ -200,10 +195,10 @@ impl Drop for Waiter {
             return;
         }
         let withdrawal = withdrawal(&self.place, self.written);
-        let context = self.context.for_cleanup();
-        self.context.tasks.spawn(async move {
+        let call = self.call.for_cleanup();
+        self.call.tasks.spawn(async move {
             for attempt in 1.. {
-                let Err(error) = kv::txn(&context, withdrawal.clone()).await else {
+                let Err(error) = kv::txn(&call, withdrawal.clone()).await else {
                     return;
                 };
                 let is_transient = matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)

@@ -11,7 +11,7 @@ use kelson_proto::mvccpb::KeyValue;
 use kelson_shared::rpc::errors::{ClientError, Code};
 use prost::Message;
 
-use crate::api::services::{ServiceContext, kv, lease};
+use crate::api::services::{Call, kv, lease};
 use crate::watch::WatchResponses;
 
 /// TTL in seconds of the lease that is granted to who brings none. Source: etcd
@@ -31,10 +31,10 @@ pub(super) struct Place {
 
 impl Place {
     /// The place of `lease` in the line `name`; without a lease, one is granted.
-    pub(crate) async fn of(context: &ServiceContext, name: &[u8], lease: i64) -> Result<Self, ClientError> {
+    pub(crate) async fn of(call: &Call, name: &[u8], lease: i64) -> Result<Self, ClientError> {
         let lease = if lease == 0 {
             let request = pb::LeaseGrantRequest { id: 0, ttl: SESSION_TTL_SECONDS };
-            lease::grant(context, request).await?.id
+            lease::grant(call, request).await?.id
         } else {
             lease
         };
@@ -126,31 +126,27 @@ pub(super) fn oldest(prefix: &Bytes) -> pb::RangeRequest {
 }
 
 /// Waits until no key below `prefix` is left that was created before `revision`.
-pub(super) async fn wait_for_turn(
-    context: &ServiceContext,
-    prefix: &Bytes,
-    revision: i64,
-) -> Result<(), ClientError> {
+pub(super) async fn wait_for_turn(call: &Call, prefix: &Bytes, revision: i64) -> Result<(), ClientError> {
     loop {
         let newest_before = pb::RangeRequest {
             max_create_revision: revision - 1,
             sort_order: pb::range_request::SortOrder::Descend.into(),
             ..oldest(prefix)
         };
-        let read = kv::range(context, newest_before).await?;
+        let read = kv::range(call, newest_before).await?;
         let Some(predecessor) = read.kvs.first() else {
             return Ok(());
         };
         let key = pair(predecessor)?.key;
         let after = read.header.map_or(0, |header| header.revision) + 1;
-        wait_for_deletion(context, key, after).await?;
+        wait_for_deletion(call, key, after).await?;
     }
 }
 
 /// Waits until `key` is deleted at or after revision `from`. May return early: the caller looks again.
-async fn wait_for_deletion(context: &ServiceContext, key: Bytes, from: i64) -> Result<(), ClientError> {
+async fn wait_for_deletion(call: &Call, key: Bytes, from: i64) -> Result<(), ClientError> {
     let mut responses = watch_from(
-        context,
+        call,
         pb::WatchCreateRequest {
             key,
             start_revision: from,
@@ -168,12 +164,12 @@ async fn wait_for_deletion(context: &ServiceContext, key: Bytes, from: i64) -> R
 
 /// Watches all keys below `prefix` for puts, from revision `from` on.
 pub(super) fn watch_puts_below(
-    context: &ServiceContext,
+    call: &Call,
     prefix: &Bytes,
     from: i64,
 ) -> Result<WatchResponses, ClientError> {
     watch_from(
-        context,
+        call,
         pb::WatchCreateRequest {
             key: prefix.clone(),
             range_end: end_of(prefix),
@@ -185,12 +181,9 @@ pub(super) fn watch_puts_below(
 }
 
 /// Watches as `create` says, on a stream of its own and with the caller's permissions.
-pub(super) fn watch_from(
-    context: &ServiceContext,
-    create: pb::WatchCreateRequest,
-) -> Result<WatchResponses, ClientError> {
-    let (requests, responses) = context.watch_hub.open_stream().split();
-    let user = context.actor().cloned();
+pub(super) fn watch_from(call: &Call, create: pb::WatchCreateRequest) -> Result<WatchResponses, ClientError> {
+    let (requests, responses) = call.watch_hub.open_stream().split();
+    let user = call.actor().cloned();
     // A new stream has room for a request, so this does not wait.
     match requests.create_as(user, create).now_or_never() {
         Some(Ok(())) => Ok(responses),

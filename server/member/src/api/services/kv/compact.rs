@@ -6,18 +6,18 @@ use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::Command;
 use kelson_storage::store::outcome::Applied;
 
-use crate::api::services::ServiceContext;
+use crate::api::services::Call;
 
 /// Forgets history below a revision; with `physical`, answers once the rows are gone from this member's
 /// database.
 pub(crate) async fn compact(
-    context: &ServiceContext,
+    call: &Call,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, ClientError> {
-    let proposed = context.propose(Command::Compact { revision: request.revision }).await;
+    let proposed = call.propose(Command::Compact { revision: request.revision }).await;
     // A compaction that is refused because its revision is compacted already waits for that one, as in etcd.
     let must_wait = request.physical && matches!(proposed, Ok(_) | Err(ClientError::Compacted));
-    if must_wait && !context.node.finish_compaction().await {
+    if must_wait && !call.node.finish_compaction().await {
         return Err(ClientError::Stopped);
     }
     match proposed? {

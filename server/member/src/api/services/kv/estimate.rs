@@ -13,7 +13,7 @@ use super::range_stream::has_filters;
 const OPERATION_BYTES: u64 = 32;
 
 /// Whether the response to `command` can be more than a header.
-pub(super) fn may_return_records(command: &Command) -> bool {
+pub(crate) fn may_return_records(command: &Command) -> bool {
     match command {
         Command::Put(put) => put.prev_kv,
         Command::DeleteRange(delete) => delete.prev_kv,
@@ -23,7 +23,7 @@ pub(super) fn may_return_records(command: &Command) -> bool {
 
 /// Returns an upper estimate of the response's size: the bytes of all records that `command` names, in its
 /// larger branch, ignoring limits and filters.
-pub(super) fn bytes_at_most(view: &ReadView, command: &Command) -> usize {
+pub(crate) fn bytes_at_most(view: &ReadView, command: &Command) -> usize {
     let bytes = match command {
         Command::Put(put) => span_bytes(view, &put.key, &Bytes::new()),
         Command::DeleteRange(delete) => span_bytes(view, &delete.key, &delete.range_end),
@@ -47,7 +47,7 @@ fn txn_at_most(view: &ReadView, txn: &Txn) -> u64 {
 
 /// Returns a lower estimate of the response's size: the bytes of the records that `command` returns whichever
 /// branch runs. It counts only reads of whole key ranges, so a command on single keys costs no index lookup.
-pub(super) fn bytes_at_least(reader: &StoreReader, command: &Command) -> usize {
+pub(crate) fn bytes_at_least(reader: &StoreReader, command: &Command) -> usize {
     let bytes = match command {
         Command::DeleteRange(delete) => delete_at_least(reader, delete),
         Command::Txn(txn) if txn.compares.is_empty() => branch_at_least(reader, &txn.success),

@@ -11,9 +11,6 @@
 //! another order. With auth, an inverted range is allowed if the user may read its first key. etcd denies
 //! some of those, depending on the user's other permissions.
 
-use std::sync::Arc;
-
-use futures::StreamExt;
 use kelson_proto::etcdserverpb as pb;
 use kelson_shared::rpc::convert;
 use kelson_shared::rpc::errors::ClientError;
@@ -25,113 +22,77 @@ use kelson_storage::sys::budget::{self, Exceeded};
 use tokio::time::Instant;
 
 use super::reply::{self, Reply, WHOLE_BYTES_MAX};
-use super::streamed::LongReply;
 use super::{INLINE_KEYS_MAX, range_stream};
 use crate::api::services::metrics::RequestKind;
-use crate::api::services::{ServiceContext, superseded};
-
-/// The response to a range read.
-pub(crate) enum RangeReply {
-    /// The whole response, in memory.
-    Whole(pb::RangeResponse),
-    /// A large response, which is read while it is sent.
-    Long(LongReply),
-}
-
-/// Reads a range of keys at one revision, for a client.
-pub(crate) async fn range_call(
-    context: &Arc<ServiceContext>,
-    request: pb::RangeRequest,
-) -> Result<RangeReply, ClientError> {
-    Ok(match range_reply(context, request).await? {
-        Reply::Whole(response, _) => RangeReply::Whole(response),
-        Reply::Streamed(mut long, reservation) => {
-            let holding = move |_: &_| {
-                let _kept_until_the_stream_ends = &reservation;
-            };
-            long.pieces = long.pieces.inspect(holding).boxed();
-            RangeReply::Long(long)
-        }
-    })
-}
+use crate::api::services::{Call, superseded};
 
 /// Serves Range.
 pub(crate) async fn range_reply(
-    context: &Arc<ServiceContext>,
+    call: &Call,
     request: pb::RangeRequest,
 ) -> Result<Reply<pb::RangeResponse>, ClientError> {
     let began = Instant::now();
-    let answered = answer_range(context, request).await;
+    let answered = answer_range(call, request).await;
     // For a streamed response, this measures only the time until it starts.
-    let requests = &context.requests;
-    requests.observe(RequestKind::Range, answered.is_ok(), began.elapsed());
+    call.requests.observe(RequestKind::Range, answered.is_ok(), began.elapsed());
     answered
 }
 
 async fn answer_range(
-    context: &Arc<ServiceContext>,
+    call: &Call,
     request: pb::RangeRequest,
 ) -> Result<Reply<pb::RangeResponse>, ClientError> {
-    let range = begin_range(context, request).await?;
-    match whole_range(context, &range).await? {
+    let range = begin_range(call, request).await?;
+    match whole_range(call, &range).await? {
         Some(reply) => Ok(reply),
-        None => Box::pin(stream_range(context, range)).await,
+        None => Box::pin(stream_range(call, range)).await,
     }
 }
 
 /// Reads the whole response into memory. Returns `None` if it is too large, or if the memory budget for
 /// responses has no room for it now; the caller then streams it.
-async fn whole_range(
-    context: &ServiceContext,
-    range: &Range,
-) -> Result<Option<Reply<pb::RangeResponse>>, ClientError> {
+async fn whole_range(call: &Call, range: &Range) -> Result<Option<Reply<pb::RangeResponse>>, ClientError> {
     let began = Instant::now();
     let within = |view: &ReadView, range: &Range| view.range_within(range, &mut { WHOLE_BYTES_MAX });
-    let answered = read(context, range, is_big, within).await;
+    let answered = read(call, range, is_big, within).await;
     if !matches!(answered, Ok((_, None))) {
-        context.requests.ranges.observe(answered.is_ok(), began.elapsed());
+        call.requests.ranges.observe(answered.is_ok(), began.elapsed());
     }
     let (revision, result) = answered?;
-    let response = result.map(|result| convert::range_reply(context.header_at(revision), result));
-    Ok(response.and_then(|response| Reply::try_whole(context, response)))
+    let response = result.map(|result| convert::range_reply(call.header_at(revision), result));
+    Ok(response.and_then(|response| Reply::try_whole(call, response)))
 }
 
 /// Starts a streamed response. Its revision is pinned, so that a compaction waits for it.
-async fn stream_range(
-    context: &Arc<ServiceContext>,
-    range: Range,
-) -> Result<Reply<pb::RangeResponse>, ClientError> {
-    let (revision, query) = read(context, &range, |_, _| false, ReadView::pinned_query).await?;
-    let outline = pb::RangeResponse { header: Some(context.header_at(revision)), ..Default::default() };
-    reply::stream_read(context, outline, vec![(0, query)]).await
+async fn stream_range(call: &Call, range: Range) -> Result<Reply<pb::RangeResponse>, ClientError> {
+    let (revision, query) = read(call, &range, |_, _| false, ReadView::pinned_query).await?;
+    let outline = pb::RangeResponse { header: Some(call.header_at(revision)), ..Default::default() };
+    reply::stream_read(call, outline, vec![(0, query)]).await
 }
 
 /// Reads a range of keys at one revision.
-pub(crate) async fn range(
-    context: &ServiceContext,
-    request: pb::RangeRequest,
-) -> Result<pb::RangeResponse, ClientError> {
-    let range = begin_range(context, request).await?;
-    read_range(context, range).await
+pub(crate) async fn range(call: &Call, request: pb::RangeRequest) -> Result<pb::RangeResponse, ClientError> {
+    let range = begin_range(call, request).await?;
+    read_range(call, range).await
 }
 
 /// Validates the request and, unless it is serializable, waits for the read barrier.
-async fn begin_range(context: &ServiceContext, request: pb::RangeRequest) -> Result<Range, ClientError> {
+async fn begin_range(call: &Call, request: pb::RangeRequest) -> Result<Range, ClientError> {
     let serializable = request.serializable;
     let range = convert::range(request)?;
     if !serializable {
-        context.read_barrier().await?;
+        call.read_barrier().await?;
     }
-    context.reader().count_range();
+    call.reader().count_range();
     Ok(range)
 }
 
-async fn read_range(context: &ServiceContext, range: Range) -> Result<pb::RangeResponse, ClientError> {
+async fn read_range(call: &Call, range: Range) -> Result<pb::RangeResponse, ClientError> {
     let began = Instant::now();
-    let answered = read(context, &range, is_big, ReadView::range).await;
-    context.requests.ranges.observe(answered.is_ok(), began.elapsed());
+    let answered = read(call, &range, is_big, ReadView::range).await;
+    call.requests.ranges.observe(answered.is_ok(), began.elapsed());
     let (revision, result) = answered?;
-    Ok(convert::range_reply(context.header_at(revision), result))
+    Ok(convert::range_reply(call.header_at(revision), result))
 }
 
 /// A request that only reads.
@@ -159,7 +120,7 @@ impl Query for Txn {
 /// The caller's permissions are checked against the same view, so a read never returns data from after a
 /// revocation.
 pub(super) async fn read<Q, T>(
-    context: &ServiceContext,
+    call: &Call,
     query: &Q,
     is_big: fn(&ReadView, &Q) -> bool,
     answer: fn(&ReadView, &Q) -> Result<T, ReadError>,
@@ -168,11 +129,11 @@ where
     Q: Query,
     T: Send + 'static,
 {
-    superseded::check(&context.node)?;
+    superseded::check(&call.node)?;
     loop {
-        let view = context.reader().view();
+        let view = call.reader().view();
         if let Some(auth) = view.auth() {
-            query.check(auth.rights(context.actor())?)?;
+            query.check(auth.rights(call.actor())?)?;
         }
         let revision = view.revision();
         let attempt = if is_big(&view, query) {
@@ -181,16 +142,16 @@ where
             budget::without_waiting(|| answer(&view, query))
         };
         let answered = match attempt {
-            Ok(result) => result.map_err(|error| context.read_failed(error)),
+            Ok(result) => result.map_err(|error| call.read_failed(error)),
             Err(exceeded) => {
                 let query = query.clone();
-                Box::pin(context.repeat_read(exceeded, Box::new(move || answer(&view, &query)))).await
+                Box::pin(call.repeat_read(exceeded, Box::new(move || answer(&view, &query)))).await
             }
         };
         match answered {
             // A compaction has passed the view's revision during the read. A client that asked for the
             // current revision must not see that error, so retry on a new view.
-            Err(ClientError::Compacted) if context.reader().compacted() > Some(revision) => {}
+            Err(ClientError::Compacted) if call.reader().compacted() > Some(revision) => {}
             answered => return Ok((revision, answered?)),
         }
     }

@@ -4,8 +4,6 @@
 //! along with the last keys. All chunks are read from the view of the first, so later writes are invisible. A
 //! compaction past that revision ends the stream, as it would fail a read.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -19,7 +17,7 @@ use kelson_storage::store::ReadView;
 use super::range::read;
 use super::streamed::SORT_ENTRIES_MIN;
 use super::windows::{self, Windows};
-use crate::api::services::ServiceContext;
+use crate::api::services::Call;
 use crate::rpc::grpc::encode::SEND_BUFFER_BYTES;
 use crate::rpc::grpc::repeated::CHUNK_BYTES;
 use crate::rpc::response_budget::Reservation;
@@ -48,21 +46,10 @@ pub(super) fn has_filters(range: &Range) -> bool {
         || range.max_create_revision != 0
 }
 
-/// Opens the stream. Refused: what Range refuses, custom sort orders, revision filters.
+/// Opens the stream, and returns it with the reservation that must live until the client has read it. Besides
+/// what Range refuses, it refuses sort orders and revision filters.
 pub(crate) async fn range_stream(
-    context: Arc<ServiceContext>,
-    request: pb::RangeRequest,
-) -> Result<BoxStream<'static, Result<pb::RangeStreamResponse, ClientError>>, ClientError> {
-    let (chunks, reservation) = open_range_stream(context, request).await?;
-    let holding = move |_: &_| {
-        let _kept_until_the_stream_ends = &reservation;
-    };
-    Ok(chunks.inspect(holding).boxed())
-}
-
-/// Opens the stream, and returns it with the reservation that must live until the client has read it.
-pub(crate) async fn open_range_stream(
-    context: Arc<ServiceContext>,
+    call: Call,
     request: pb::RangeRequest,
 ) -> Result<(ChunkStream, Reservation), ClientError> {
     let serializable = request.serializable;
@@ -76,20 +63,20 @@ pub(crate) async fn open_range_stream(
         return Err(ClientError::RangeStreamFilter);
     }
     if !serializable {
-        context.read_barrier().await?;
+        call.read_barrier().await?;
     }
-    let (revision, query) = read(&context, &range, |_, _| false, ReadView::query).await?;
-    let size = windows::measure(&context, &query).await?;
+    let (revision, query) = read(&call, &range, |_, _| false, ReadView::query).await?;
+    let size = windows::measure(&call, &query).await?;
     // Chunks have their full size only if memory is plentiful.
-    let full_bytes = context.limits.max_request_bytes.saturating_mul(2);
+    let full_bytes = call.limits.max_request_bytes.saturating_mul(2);
     let reduced_bytes = full_bytes.min(CHUNK_BYTES);
     let sort_entries = if query.is_sorted() { SORT_ENTRIES_MIN } else { 0 };
-    let limits = SortLimits::new(sort_entries, context.budget.scratch_bytes());
+    let limits = SortLimits::new(sort_entries, call.budget.scratch_bytes());
     let needed = memory_bytes(&size, reduced_bytes);
-    let mut reservation = context.reserve(needed + sort_entries * SortLimits::ENTRY_BYTES).await?;
+    let mut reservation = call.reserve(needed + sort_entries * SortLimits::ENTRY_BYTES).await?;
     let is_full_size = reservation.try_add_spare(memory_bytes(&size, full_bytes) - needed);
     let chunks = Chunks {
-        context,
+        call,
         revision,
         read_at: u64::try_from(range.revision).ok().filter(|named| *named > 0).unwrap_or(revision),
         size,
@@ -116,7 +103,7 @@ fn memory_bytes(size: &RangeSize, chunk_bytes: usize) -> usize {
 }
 
 struct Chunks {
-    context: Arc<ServiceContext>,
+    call: Call,
     /// The revision in the header.
     revision: u64,
     /// The revision that is read.
@@ -136,17 +123,17 @@ impl Chunks {
     }
 
     async fn next_chunk(&mut self) -> Result<pb::RangeStreamResponse, ClientError> {
-        if self.context.reader().compacted() > Some(self.read_at) {
+        if self.call.reader().compacted() > Some(self.read_at) {
             return Err(ClientError::Compacted);
         }
         if self.window.as_slice().is_empty() {
             self.window = Vec::new().into_iter();
-            self.window = self.windows.next(&self.context, self.chunk_bytes_max).await?.into_iter();
+            self.window = self.windows.next(&self.call, self.chunk_bytes_max).await?.into_iter();
         }
         let mut chunk = pb::RangeResponse { kvs: self.next_of_window(), ..Default::default() };
         self.adapt(&chunk.kvs);
         if self.is_finished() {
-            chunk.header = Some(self.context.header_at(self.revision));
+            chunk.header = Some(self.call.header_at(self.revision));
             chunk.more = self.size.more;
             chunk.count = self.size.count.cast_signed();
         }
@@ -168,7 +155,7 @@ impl Chunks {
     /// Steers towards chunks of about the largest request, as etcd does.
     fn adapt(&mut self, kvs: &[Bytes]) {
         let bytes: usize = kvs.iter().map(Bytes::len).sum();
-        let aim = self.context.limits.max_request_bytes;
+        let aim = self.call.limits.max_request_bytes;
         if bytes < aim / 2 {
             self.chunk_keys = (self.chunk_keys * 2).min(CHUNK_KEYS_MAX);
         } else if bytes > aim.saturating_mul(2) {

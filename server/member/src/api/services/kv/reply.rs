@@ -3,15 +3,13 @@
 //! All responses that are in memory share one budget, so that many slow clients cannot exhaust the member's
 //! memory. A [`Reservation`] is a part of that budget, and is released when it is dropped.
 
-use std::sync::Arc;
-
 use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::store::RangeQuery;
 use prost::Message;
 
 use super::layout::Outline;
 use super::streamed::{LongReply, Plan};
-use crate::api::services::ServiceContext;
+use crate::api::services::Call;
 use crate::rpc::grpc::encode::{ReplyBody, encode, long_reply, reply};
 use crate::rpc::response_budget::Reservation;
 
@@ -30,8 +28,8 @@ pub(crate) enum Reply<M> {
 impl<M: Message + 'static> Reply<M> {
     /// Returns `message` as a response if the budget has room for it immediately. Otherwise the message is
     /// dropped, so that its request holds no records while it waits.
-    pub(super) fn try_whole(context: &ServiceContext, message: M) -> Option<Self> {
-        let reservation = context.budget.try_reserve(message.encoded_len())?;
+    pub(super) fn try_whole(call: &Call, message: M) -> Option<Self> {
+        let reservation = call.budget.try_reserve(call.flow(), message.encoded_len())?;
         Some(Self::Whole(message, reservation))
     }
 
@@ -47,11 +45,11 @@ impl<M: Message + 'static> Reply<M> {
 
 /// Streams the response to a request that has changed nothing. It waits for the budget and may be refused.
 pub(super) async fn stream_read<M: Outline>(
-    context: &Arc<ServiceContext>,
+    call: &Call,
     outline: M,
     reads: Vec<(usize, RangeQuery)>,
 ) -> Result<Reply<M>, ClientError> {
-    let plan = Plan::new(context, outline, reads).await?;
-    let mut reservation = context.reserve(plan.memory_bytes()).await?;
-    Ok(Reply::Streamed(plan.start(context, &mut reservation), reservation))
+    let plan = Plan::new(call, outline, reads).await?;
+    let mut reservation = call.reserve(plan.memory_bytes()).await?;
+    Ok(Reply::Streamed(plan.start(call, &mut reservation), reservation))
 }

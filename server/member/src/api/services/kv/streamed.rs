@@ -8,8 +8,6 @@
 //! chunks in flight. That memory is reserved before the first byte is sent, so a response that has begun
 //! never waits for it.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -21,7 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::layout::{Measured, Outline, Part, Reads, length_of};
 use super::reply::WHOLE_BYTES_MAX;
 use super::windows::{self, Windows};
-use crate::api::services::ServiceContext;
+use crate::api::services::{Call, Member};
 use crate::rpc::grpc::encode::{SEND_BUFFER_BYTES, check_length};
 use crate::rpc::grpc::repeated::{CHUNK_BYTES, FIELD_PREFIX_BYTES_MAX, RepeatedField};
 use crate::rpc::response_budget::Reservation;
@@ -48,7 +46,7 @@ pub(crate) struct LongReply {
 
 /// A response that has been measured and laid out. It holds no records, except those of a sort by value that
 /// have their own reservation.
-pub(super) struct Plan {
+pub(crate) struct Plan {
     parts: Vec<Part>,
     length: usize,
 }
@@ -56,16 +54,16 @@ pub(super) struct Plan {
 impl Plan {
     /// Measures the results of `reads`, and places them in `outline`, which is the response without their
     /// records. Fails if the message is larger than gRPC can send.
-    pub(crate) async fn new(
-        context: &ServiceContext,
+    pub(super) async fn new(
+        call: &Call,
         outline: impl Outline,
         reads: Vec<(usize, RangeQuery)>,
     ) -> Result<Self, ClientError> {
         let mut measured = Vec::with_capacity(reads.len());
         for (operation, query) in reads {
-            let (size, loaded) = match windows::load_sorted(context, &query).await? {
+            let (size, loaded) = match windows::load_sorted(call, &query).await? {
                 Some((size, loaded)) => (size, Some(loaded)),
-                None => (windows::measure(context, &query).await?, None),
+                None => (windows::measure(call, &query).await?, None),
             };
             measured.push(Measured { operation, query, size, loaded });
         }
@@ -97,18 +95,18 @@ impl Plan {
     }
 
     /// Estimates the reservation for a response that has not been measured, from the `length` of its records.
-    pub(crate) fn estimate_memory_bytes(context: &ServiceContext, length: usize) -> usize {
+    pub(crate) fn estimate_memory_bytes(member: &Member, length: usize) -> usize {
         if length <= WHOLE_BYTES_MAX {
             // A margin for the header and for each record's tag and length.
             return length + length / 4 + 64;
         }
-        let window = context.limits.max_request_bytes.max(CHUNK_BYTES);
+        let window = member.limits.max_request_bytes.max(CHUNK_BYTES);
         window.saturating_add(IN_FLIGHT_BYTES + CHUNK_BYTES)
     }
 
     /// Returns the message as a stream. `reservation` must have [`Plan::memory_bytes`]; it grows if memory is
     /// plentiful and that saves sort passes, or copies of large records.
-    pub(crate) fn start(self, context: &Arc<ServiceContext>, reservation: &mut Reservation) -> LongReply {
+    pub(crate) fn start(self, call: &Call, reservation: &mut Reservation) -> LongReply {
         kelson_storage::cover!("response_streamed");
         let sorted = self.parts.iter().filter_map(|part| match part {
             Part::Records(_, read) if read.query.is_sorted() && read.loaded.is_none() => {
@@ -116,7 +114,7 @@ impl Plan {
             }
             _ => None,
         });
-        let scratch_bytes = context.budget.scratch_bytes();
+        let scratch_bytes = call.budget.scratch_bytes();
         let mut limits = SortLimits::new(sorted.max().unwrap_or(0), scratch_bytes);
         let more_entries = limits.entries_max().saturating_sub(SORT_ENTRIES_MIN);
         if more_entries > 0 && !reservation.try_add_spare(more_entries * SortLimits::ENTRY_BYTES) {
@@ -124,7 +122,7 @@ impl Plan {
         }
         let largest_record = self.largest_record();
         let writer = Writer {
-            context: context.clone(),
+            call: call.clone(),
             limits,
             may_share: largest_record >= CHUNK_BYTES
                 && reservation.try_add_spare(SHARED_IN_FLIGHT * largest_record),
@@ -157,7 +155,7 @@ fn sort_entries(read: &Measured) -> usize {
 
 /// Encodes the parts of a message into chunks, and checks that they add up to the announced length.
 struct Writer {
-    context: Arc<ServiceContext>,
+    call: Call,
     limits: SortLimits,
     /// Whether the reservation allows large records to be sent from their own buffers.
     may_share: bool,
@@ -209,7 +207,7 @@ impl Writer {
     /// Loads the next window or part into `field`. Returns false at the end of the message.
     async fn advance(&mut self) -> Result<bool, ClientError> {
         if let Some((number, windows)) = &mut self.read {
-            let records = windows.next(&self.context, CHUNK_BYTES).await?;
+            let records = windows.next(&self.call, CHUNK_BYTES).await?;
             if !records.is_empty() {
                 self.field = RepeatedField::new(*number, records);
                 return Ok(true);

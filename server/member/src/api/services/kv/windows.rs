@@ -17,7 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinError;
 
 use super::INLINE_KEYS_MAX;
-use crate::api::services::ServiceContext;
+use crate::api::services::Call;
 use crate::rpc::response_budget::Reservation;
 
 /// The size of a large window, in bytes. The more records one lookup has, the more of them share a page of
@@ -51,10 +51,10 @@ pub(super) struct Loaded {
 /// before it can send the first, so keeping the records saves reading them a second time. Returns `None` for
 /// any other query.
 pub(super) async fn load_sorted(
-    context: &ServiceContext,
+    call: &Call,
     query: &RangeQuery,
 ) -> Result<Option<(RangeSize, Loaded)>, ClientError> {
-    let reserve = |bytes| Some((bytes, (context.window()?, context.budget.try_reserve_spare(bytes)?)));
+    let reserve = |bytes| Some((bytes, (call.window()?, call.budget.try_reserve_spare(call.flow(), bytes)?)));
     let Some((mut allowance, memory)) = query.value_sort_bytes().and_then(reserve) else {
         return Ok(None);
     };
@@ -66,14 +66,14 @@ pub(super) async fn load_sorted(
             (size, Loaded { records, memory })
         }))
     };
-    context.long_read(read).await
+    call.long_read(read).await
 }
 
 /// Returns the size of the result of `query`.
-pub(super) async fn measure(context: &ServiceContext, query: &RangeQuery) -> Result<RangeSize, ClientError> {
-    let (measured, scratch_bytes) = (query.clone(), context.budget.scratch_bytes());
+pub(super) async fn measure(call: &Call, query: &RangeQuery) -> Result<RangeSize, ClientError> {
+    let (measured, scratch_bytes) = (query.clone(), call.budget.scratch_bytes());
     let read = move || measured.measure(scratch_bytes);
-    if scans_few_keys(query) { context.short_read(read).await } else { long_read(context, query, read).await }
+    if scans_few_keys(query) { call.short_read(read).await } else { long_read(call, query, read).await }
 }
 
 /// Returns the most memory that reading a result of `size` in windows of `window_bytes` holds, in bytes.
@@ -91,13 +91,13 @@ fn scans_few_keys(query: &RangeQuery) -> bool {
 
 /// Runs a read of `query` on the blocking pool, with scratch memory if it sorts.
 async fn long_read<T: Send + 'static>(
-    context: &ServiceContext,
+    call: &Call,
     query: &RangeQuery,
     read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
 ) -> Result<T, ClientError> {
-    let sorts_in = query.is_sorted().then(|| context.budget.clone());
-    let reading = context.long_read(move || {
-        let _scratch = sorts_in.map(|budget| budget.scratch());
+    let sorts_in = query.is_sorted().then(|| (call.budget.clone(), call.flow().clone()));
+    let reading = call.long_read(move || {
+        let _scratch = sorts_in.map(|(budget, flow)| budget.scratch(&flow));
         read()
     });
     reading.await
@@ -176,20 +176,16 @@ impl Windows {
 
     /// Returns the next window; it is empty at the end. The caller has dropped the previous one and has
     /// reserved [`memory_bytes`] for `window_bytes`. The window has another size if memory is plentiful.
-    pub(crate) async fn next(
-        &mut self,
-        context: &ServiceContext,
-        window_bytes: usize,
-    ) -> Result<Vec<Bytes>, ClientError> {
+    pub(crate) async fn next(&mut self, call: &Call, window_bytes: usize) -> Result<Vec<Bytes>, ClientError> {
         self.current = None;
         let window = match self.source.take() {
             Some(Source::Cursor(cursor)) if !self.is_finished() => {
-                self.read_now(context, cursor, window_bytes).await?
+                self.read_now(call, cursor, window_bytes).await?
             }
             Some(Source::ReadAhead(reading)) => {
                 // The pool fails only while the runtime shuts down.
                 let read = reading.await.map_err(|_| ClientError::Stopped)?;
-                read.map_err(|error| context.read_failed(error))?
+                read.map_err(|error| call.read_failed(error))?
             }
             _ => return Ok(Vec::new()),
         };
@@ -198,14 +194,14 @@ impl Windows {
         }
         self.records_left = self.records_left.saturating_sub(window.records.len() as u64);
         self.current = window.memory;
-        self.source = Some(self.read_ahead(context, window.cursor));
+        self.source = Some(self.read_ahead(call, window.cursor));
         Ok(window.records)
     }
 
     /// Reads the window that the caller waits for.
     async fn read_now(
         &mut self,
-        context: &ServiceContext,
+        call: &Call,
         cursor: RangeCursor,
         window_bytes: usize,
     ) -> Result<Window, ClientError> {
@@ -214,29 +210,29 @@ impl Windows {
         if is_first && total_bytes <= INLINE_BYTES_MAX && scans_few_keys(&query) {
             // A short read may be repeated, so it needs a new cursor each time.
             let read = move || Window::read(query.cursor(), window_bytes, limits, None);
-            return context.short_read(read).await;
+            return call.short_read(read).await;
         }
         let large_bytes = if is_first && total_bytes > LARGE_WINDOW_BYTES {
             FIRST_WINDOW_BYTES
         } else {
             total_bytes.min(LARGE_WINDOW_BYTES)
         };
-        let memory = (large_bytes > window_bytes).then(|| self.reserve(context, large_bytes)).flatten();
+        let memory = (large_bytes > window_bytes).then(|| self.reserve(call, large_bytes)).flatten();
         let bytes = if memory.is_some() { large_bytes } else { window_bytes };
-        long_read(context, &query, move || Window::read(cursor, bytes, limits, memory)).await
+        long_read(call, &query, move || Window::read(cursor, bytes, limits, memory)).await
     }
 
     /// Starts reading the window at `cursor` in the background, but only if that takes no memory or thread
     /// for which another request is waiting.
-    fn read_ahead(&self, context: &ServiceContext, cursor: RangeCursor) -> Source {
+    fn read_ahead(&self, call: &Call, cursor: RangeCursor) -> Source {
         // A sort would also have to wait for scratch memory.
         if self.is_finished() || cursor.query().is_sorted() {
             return Source::Cursor(cursor);
         }
-        let Some(memory) = self.reserve(context, LARGE_WINDOW_BYTES.max(self.size.largest_record)) else {
+        let Some(memory) = self.reserve(call, LARGE_WINDOW_BYTES.max(self.size.largest_record)) else {
             return Source::Cursor(cursor);
         };
-        let Some(permit) = context.try_long_read() else {
+        let Some(permit) = call.try_long_read() else {
             return Source::Cursor(cursor);
         };
         let limits = self.limits;
@@ -248,11 +244,11 @@ impl Windows {
     }
 
     /// Reserves `bytes` for a large window, if memory is plentiful and few other lists have such windows.
-    fn reserve(&self, context: &ServiceContext, bytes: usize) -> Option<WindowMemory> {
+    fn reserve(&self, call: &Call, bytes: usize) -> Option<WindowMemory> {
         let permit = match &self.current {
             Some(current) => current.permit.clone(),
-            None => Arc::new(context.window()?),
+            None => Arc::new(call.window()?),
         };
-        Some(WindowMemory { permit, _reservation: context.budget.try_reserve_spare(bytes)? })
+        Some(WindowMemory { permit, _reservation: call.budget.try_reserve_spare(call.flow(), bytes)? })
     }
 }

@@ -1,4 +1,5 @@
-//! Proposes Put, DeleteRange and transactions that write, and produces their responses.
+//! Serves Put, DeleteRange and transactions that write: passes them through `checks.rs`, and produces their
+//! responses.
 //!
 //! A response can include records: `prev_kv`, or the ranges of a transaction. Apply reads only small results.
 //! It leaves the others as *deferred* reads on a pinned revision, which this file carries out.
@@ -11,22 +12,19 @@
 //! response fails if it exceeds that size, if a compaction has stopped waiting for it, or if a snapshot has
 //! replaced the history.
 
-use std::sync::Arc;
-
 use futures::{StreamExt, TryStreamExt};
 use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
 use kelson_shared::rpc::convert;
 use kelson_shared::rpc::errors::{ClientError, Code};
-use kelson_storage::command::Command;
 use kelson_storage::store::outcome::Applied;
 use kelson_storage::store::{DeferredResponse, ResponseReads};
 
+use super::INLINE_KEYS_MAX;
 use super::layout::Outline;
 use super::reply::{Reply, WHOLE_BYTES_MAX};
 use super::streamed::Plan;
-use super::{INLINE_KEYS_MAX, estimate};
-use crate::api::services::ServiceContext;
-use crate::rpc::grpc::encode::check_length;
+use crate::api::services::Call;
+use crate::api::services::checks::{WriteRequest, check_request, check_response};
 use crate::rpc::response_budget::Reservation;
 
 /// Apply reads up to 16 KiB for a response, which covers most single objects. Deferring such a small read
@@ -67,49 +65,60 @@ impl WriteResponse for pb::TxnResponse {
     }
 }
 
-/// Replicates `command` and returns its whole response, without using the memory budget. It is for callers
+/// Serves Put.
+pub(crate) fn put_reply(
+    call: &Call,
+    request: pb::PutRequest,
+) -> impl Future<Output = Result<Reply<pb::PutResponse>, ClientError>> {
+    budgeted(call, request)
+}
+
+/// Serves DeleteRange.
+pub(crate) async fn delete_range_reply(
+    call: &Call,
+    request: pb::DeleteRangeRequest,
+) -> Result<Reply<pb::DeleteRangeResponse>, ClientError> {
+    budgeted(call, request).await
+}
+
+/// Deletes a range of keys, for a caller inside the process.
+pub(crate) async fn delete_range(
+    call: &Call,
+    request: pb::DeleteRangeRequest,
+) -> Result<pb::DeleteRangeResponse, ClientError> {
+    in_memory(call, request).await
+}
+
+/// Replicates `request` and returns its whole response, without using the memory budget. It is for callers
 /// inside the process.
 pub(super) async fn in_memory<M: WriteResponse>(
-    context: &ServiceContext,
-    command: Command,
+    call: &Call,
+    request: impl WriteRequest,
 ) -> Result<M, ClientError> {
-    let (header, mut applied) = context.propose_with(command, READS).await?;
+    let command = check_request(call, request).await?;
+    let (header, mut applied) = call.propose_with(command, READS).await?;
     if let Applied::Deferred(deferred) = &applied {
-        let read = read_within(context, deferred, usize::MAX).await;
+        let read = read_within(call, deferred, usize::MAX).await;
         let read = read.map_err(after_apply)?;
         applied = read.expect("no result is larger than the address space");
     }
     M::of(header, applied)
 }
 
-/// Replicates `command` and returns its response, whose memory is taken from the budget.
+/// Replicates `request` and returns its response, whose memory is taken from the budget.
 pub(super) async fn budgeted<M: WriteResponse>(
-    context: &Arc<ServiceContext>,
-    command: Command,
+    call: &Call,
+    request: impl WriteRequest,
 ) -> Result<Reply<M>, ClientError> {
-    let mut admitted = Reservation::default();
-    if estimate::may_return_records(&command) {
-        // Refuse a write whose response certainly cannot be sent. After it is applied, that would be too
-        // late.
-        let too_long = check_length(estimate::bytes_at_least(context.reader(), &command));
-        if too_long.is_err() {
-            // The error reveals the size of the records, which only a caller who may read them should learn.
-            context.reader().authorize(context.actor(), &command)?;
-        }
-        too_long?;
-        // If memory is short, reserve it now, while the write can still be refused without effect.
-        if context.budget.is_under_pressure() {
-            let length = estimate::bytes_at_most(&context.reader().view(), &command);
-            admitted = Box::pin(context.reserve(Plan::estimate_memory_bytes(context, length))).await?;
-        }
-    }
-    match context.propose_with(command, READS).await? {
+    let command = check_request(call, request).await?;
+    let admitted = check_response(call, &command).await?;
+    match call.propose_with(command, READS).await? {
         (header, Applied::Deferred(deferred)) => {
-            Box::pin(respond(context, header, *deferred, admitted)).await.map_err(after_apply)
+            Box::pin(respond(call, header, *deferred, admitted)).await.map_err(after_apply)
         }
         (header, applied) => {
             let message = M::of(header, applied)?;
-            let reservation = context.budget.charge(message.encoded_len());
+            let reservation = call.budget.charge(call.flow(), message.encoded_len());
             Ok(Reply::Whole(message, reservation))
         }
     }
@@ -117,39 +126,41 @@ pub(super) async fn budgeted<M: WriteResponse>(
 
 /// Produces the response to an applied write. `admitted` is what was reserved before it was proposed.
 async fn respond<M: WriteResponse>(
-    context: &Arc<ServiceContext>,
+    call: &Call,
     header: ResponseHeader,
     deferred: DeferredResponse,
     mut admitted: Reservation,
 ) -> Result<Reply<M>, ClientError> {
-    let budget = &context.budget;
-    if let Some(applied) = read_within(context, &deferred, WHOLE_BYTES_MAX).await? {
+    let budget = &call.budget;
+    if let Some(applied) = read_within(call, &deferred, WHOLE_BYTES_MAX).await? {
         let message = M::of(header, applied)?;
-        if let Some(reservation) = std::mem::take(&mut admitted).try_resize(budget, message.encoded_len()) {
+        if let Some(reservation) =
+            std::mem::take(&mut admitted).try_resize(budget, call.flow(), message.encoded_len())
+        {
             return Ok(Reply::Whole(message, reservation));
         }
     }
-    let plan = Plan::new(context, M::of(header, deferred.outline)?, deferred.reads).await?;
+    let plan = Plan::new(call, M::of(header, deferred.outline)?, deferred.reads).await?;
     let bytes = plan.memory_bytes();
-    let mut reservation = match admitted.try_resize(budget, bytes) {
+    let mut reservation = match admitted.try_resize(budget, call.flow(), bytes) {
         Some(reservation) => reservation,
-        None => budget.wait_for(bytes).await,
+        None => budget.wait_for(call.flow(), bytes).await,
     };
-    let mut long = plan.start(context, &mut reservation);
+    let mut long = plan.start(call, &mut reservation);
     long.pieces = long.pieces.map_err(after_apply).boxed();
     Ok(Reply::Streamed(long, reservation))
 }
 
 /// Reads the whole response if it fits in `bytes_max`; off the runtime if that scans many keys.
 async fn read_within(
-    context: &ServiceContext,
+    call: &Call,
     deferred: &DeferredResponse,
     bytes_max: usize,
 ) -> Result<Option<Applied>, ClientError> {
     let keys: u64 = deferred.reads.iter().map(|(_, query)| query.keys()).sum();
     let deferred = deferred.clone();
     let read = move || deferred.read_within(bytes_max);
-    if keys <= INLINE_KEYS_MAX { context.short_read(read).await } else { context.long_read(read).await }
+    if keys <= INLINE_KEYS_MAX { call.short_read(read).await } else { call.long_read(read).await }
 }
 
 /// Converts a failure to produce the response to an applied write. Clients take Compacted and

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::schedule::{Database, Schedule};
-use super::ServiceContext;
+use super::Member;
 
 /// How often a member checks whether history must go.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -49,24 +49,24 @@ impl NearQuotaCompactions {
 
 /// Keeps the database within its quota and its disks as far as discarding history can, for as long as it is
 /// run.
-pub(crate) async fn run(context: Arc<ServiceContext>) {
+pub(crate) async fn run(member: Arc<Member>) {
     let (mut schedule, mut last_deletion) = (Schedule::default(), Instant::now());
     loop {
         // Before the decision, so that a deletion which ends between the two cannot look as if it had freed
         // nothing.
-        let (database, now) = (measure(context.reader()), Instant::now());
-        let decision = context.node.space_decision();
+        let (database, now) = (measure(member.reader()), Instant::now());
+        let decision = member.node.space_decision();
         schedule.sample(database.revision, now);
         let is_needed = decision.history_fills_quota
             || (decision.history_fills_disks && now - last_deletion >= REPORT_DELAY);
         if is_needed
             && let Some(revision) = schedule.due(&database, now)
-            && may_compact(&context)
-            && compact(&context, decision, revision).await
+            && may_compact(&member)
+            && compact(&member, decision, revision).await
         {
-            while !context.reader().compaction_finished(revision) {
-                context.node.next_space_decision().await;
-                schedule.sample(context.reader().revision(), Instant::now());
+            while !member.reader().compaction_finished(revision) {
+                member.node.next_space_decision().await;
+                schedule.sample(member.reader().revision(), Instant::now());
             }
             last_deletion = Instant::now();
         } else {
@@ -85,17 +85,17 @@ fn measure(reader: &StoreReader) -> Database {
 }
 
 /// Whether this member leads, and no CORRUPT alarm would refuse a compaction.
-fn may_compact(context: &ServiceContext) -> bool {
-    let is_corrupt = context.reader().alarms().iter().any(|(_, kind)| *kind == AlarmKind::Corrupt);
-    context.node.status().is_leader() && !is_corrupt
+fn may_compact(member: &Member) -> bool {
+    let is_corrupt = member.reader().alarms().iter().any(|(_, kind)| *kind == AlarmKind::Corrupt);
+    member.node.status().is_leader() && !is_corrupt
 }
 
 /// Proposes a compaction to `revision`, and returns whether it was applied.
-async fn compact(context: &ServiceContext, decision: ClusterDecision, revision: u64) -> bool {
-    let reader = context.reader();
+async fn compact(member: &Member, decision: ClusterDecision, revision: u64) -> bool {
+    let reader = member.reader();
     let in_use_bytes = reader.projected_in_use();
     let command = Command::Compact { revision: revision.cast_signed() };
-    let error = match context.node.propose(command).await.map(|outcome| outcome.result) {
+    let error = match member.node.propose(command).await.map(|outcome| outcome.result) {
         Ok(Ok(_)) => {
             let cause = if decision.history_fills_quota {
                 "the database is near its quota"
@@ -107,10 +107,10 @@ async fn compact(context: &ServiceContext, decision: ClusterDecision, revision: 
                 current_revision = reader.revision(),
                 in_use_bytes,
                 live_bytes = reader.live_in_use().start(),
-                quota_bytes = context.quota_bytes(),
+                quota_bytes = member.quota_bytes(),
                 "compacted history because {cause}"
             );
-            let compactions = &context.shared.near_quota;
+            let compactions = &member.near_quota;
             compactions.count.fetch_add(1, Ordering::Relaxed);
             *compactions.newest.lock() = Some(Instant::now());
             return true;

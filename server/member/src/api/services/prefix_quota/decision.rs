@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kelson_shared::config::prefix_rules::{Limit, PrefixRules};
-use kelson_storage::command::{Put, Txn, TxnOp};
+use kelson_storage::command::{Command, Put, Txn, TxnOp};
 use kelson_storage::mutant;
 use kelson_storage::store::StoreReader;
 
@@ -38,13 +38,6 @@ impl Sizes for StoreReader {
     }
 }
 
-/// A request that may write keys.
-#[derive(Clone, Copy)]
-pub(crate) enum Write<'request> {
-    Put(&'request Put),
-    Txn(&'request Txn),
-}
-
 /// What the puts of a request add to one prefix.
 #[derive(Clone, Copy, Debug, Default)]
 struct Growth {
@@ -55,10 +48,10 @@ struct Growth {
 
 type Growths<'request> = BTreeMap<Limit<'request>, Growth>;
 
-/// Returns a limit that `write` would exceed, and the bytes that it would add there.
+/// Returns a limit that `command` would exceed, and the bytes that it would add there.
 pub(super) fn exceeded<'request>(
     rules: &PrefixRules,
-    write: Write<'request>,
+    command: &'request Command,
     sizes: &impl Sizes,
 ) -> Option<(Limit<'request>, u64)> {
     // Most writes are far from any limit, so each step is tried only if the cheaper one before it has not
@@ -67,17 +60,21 @@ pub(super) fn exceeded<'request>(
         sizes.database_bytes() + growth.bytes > limit.bytes
             && sizes.prefix_bytes(limit.prefix) + growth.bytes > limit.bytes
     };
-    let may_be_over = match write {
-        Write::Put(put) => rules.limits_of(&put.key).any(|limit| is_over(&limit, &growth_of(put, None))),
-        Write::Txn(txn) => of_txn(rules, txn, &|_| None).iter().any(|(limit, growth)| is_over(limit, growth)),
+    let may_be_over = match command {
+        Command::Put(put) => rules.limits_of(&put.key).any(|limit| is_over(&limit, &growth_of(put, None))),
+        Command::Txn(txn) => {
+            of_txn(rules, txn, &|_| None).iter().any(|(limit, growth)| is_over(limit, growth))
+        }
+        _ => false,
     };
     if !may_be_over {
         return None;
     }
     let value_bytes = |key: &[u8]| sizes.value_bytes(key);
-    let growths = match write {
-        Write::Put(put) => of_put(rules, put, &value_bytes),
-        Write::Txn(txn) => of_txn(rules, txn, &value_bytes),
+    let growths = match command {
+        Command::Put(put) => of_put(rules, put, &value_bytes),
+        Command::Txn(txn) => of_txn(rules, txn, &value_bytes),
+        _ => return None,
     };
     let mut refusing =
         growths.into_iter().filter(|(limit, growth)| growth.must_fit && is_over(limit, growth));
@@ -183,12 +180,12 @@ mod tests {
 
     /// Whether `op` is refused if each child of `/t/` may have 10,000 bytes, and `/t/a/` has `used` bytes.
     fn is_refused(used: u64, op: &TxnOp) -> bool {
-        let write = match op {
-            TxnOp::Put(put) => Write::Put(put),
-            TxnOp::Txn(txn) => Write::Txn(txn),
+        let command = match op.clone() {
+            TxnOp::Put(put) => Command::Put(put),
+            TxnOp::Txn(txn) => Command::Txn(txn),
             _ => unreachable!("the tests write"),
         };
-        exceeded(&PrefixRules::parse("/t/*/=10000").unwrap(), write, &OneKey(used)).is_some()
+        exceeded(&PrefixRules::parse("/t/*/=10000").unwrap(), &command, &OneKey(used)).is_some()
     }
 
     #[test]

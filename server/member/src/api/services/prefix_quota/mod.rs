@@ -12,42 +12,34 @@ use kelson_shared::rpc::errors::{ClientError, Code};
 use kelson_storage::command::Command;
 use kelson_storage::mutant;
 
-pub(crate) use self::decision::Write;
 use self::decision::exceeded;
 pub(crate) use self::usage::{PrefixQuotas, PrefixUsage};
-use super::ServiceContext;
+use super::Call;
 
-/// Whether `write` exceeds a limit, as far as this member knows. If so, the caller must ask
+/// Whether `command` exceeds a limit, as far as this member knows. If so, the caller must ask
 /// [`refuse_if_confirmed`].
-pub(super) fn looks_exceeded(context: &ServiceContext, write: Write<'_>) -> bool {
-    let quotas = context.shared.prefix_quotas.get();
-    quotas.is_some_and(|quotas| exceeded(&quotas.rules, write, context.reader()).is_some())
+pub(super) fn looks_exceeded(call: &Call, command: &Command) -> bool {
+    let quotas = call.prefix_quotas.get();
+    quotas.is_some_and(|quotas| exceeded(&quotas.rules, command, call.reader()).is_some())
 }
 
-/// Checks `write` again on state that is at least as new as the request, and refuses it if it still exceeds a
-/// limit.
-pub(super) async fn refuse_if_confirmed(
-    context: &ServiceContext,
-    write: Write<'_>,
-) -> Result<(), ClientError> {
-    let Some(quotas) = context.shared.prefix_quotas.get() else {
+/// Checks `command` again on state that is at least as new as the request, and refuses it if it still exceeds
+/// a limit.
+pub(super) async fn refuse_if_confirmed(call: &Call, command: &Command) -> Result<(), ClientError> {
+    let Some(quotas) = call.prefix_quotas.get() else {
         return Ok(());
     };
     // A member that lags could take an update for a new key, or miss a deletion that has made room.
     // Mutant: the member refuses the write based on stale state.
     if !mutant!("quota-on-stale-state") {
-        context.read_barrier().await?;
+        call.read_barrier().await?;
     }
     // Only a caller who may write there learns how full a prefix is.
     // Mutant: the permission is not checked first.
     if !mutant!("quota-before-auth") {
-        let command = match write {
-            Write::Put(put) => Command::Put(put.clone()),
-            Write::Txn(txn) => Command::Txn(txn.clone()),
-        };
-        context.reader().authorize(context.actor(), &command)?;
+        call.reader().authorize(call.actor(), command)?;
     }
-    let Some((limit, growth_bytes)) = exceeded(&quotas.rules, write, context.reader()) else {
+    let Some((limit, growth_bytes)) = exceeded(&quotas.rules, command, call.reader()) else {
         return Ok(());
     };
     quotas.record_refusal(limit, growth_bytes);

@@ -7,21 +7,20 @@ use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
+use crate::rpc::{Rpc, Shape};
+
 /// The most fields of one message, so that a `u64` can hold a set of them.
 const FIELDS_MAX: usize = 64;
 
 /// All message types and RPCs.
 pub(crate) struct Schema {
     messages: Vec<MessageType>,
-    rpcs: HashMap<String, Rpc>,
+    rpcs: HashMap<Rpc, Signature>,
 }
 
-/// One RPC.
-pub(crate) struct Rpc {
-    /// The gRPC path: `/package.Service/Method`.
-    pub path: String,
-    pub streams_requests: bool,
-    pub streams_responses: bool,
+/// The messages of one RPC.
+pub(crate) struct Signature {
+    pub rpc: Rpc,
     request: TypeId,
     response: TypeId,
 }
@@ -69,9 +68,9 @@ pub(crate) fn schema() -> &'static Schema {
 }
 
 impl Schema {
-    /// Returns the RPC with the gRPC path `path`.
-    pub(crate) fn rpc(&self, path: &str) -> Option<&Rpc> {
-        self.rpcs.get(path)
+    /// Returns the messages of `rpc`, or `None` if the descriptors do not declare it.
+    pub(crate) fn signature(&self, rpc: Rpc) -> Option<&Signature> {
+        self.rpcs.get(&rpc)
     }
 
     fn new() -> Self {
@@ -85,14 +84,10 @@ impl Schema {
         for file in &descriptors.file {
             for service in &file.service {
                 for method in &service.method {
-                    let rpc = Rpc {
-                        path: format!("/{}.{}/{}", file.package(), service.name(), method.name()),
-                        streams_requests: method.client_streaming(),
-                        streams_responses: method.server_streaming(),
-                        request: types.id(method.input_type()),
-                        response: types.id(method.output_type()),
-                    };
-                    rpcs.insert(rpc.path.clone(), rpc);
+                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    let rpc = Rpc::parse(&path).expect("every declared RPC has a row");
+                    let request = types.id(method.input_type());
+                    rpcs.insert(rpc, Signature { rpc, request, response: types.id(method.output_type()) });
                 }
             }
         }
@@ -105,7 +100,15 @@ impl Schema {
     }
 }
 
-impl Rpc {
+impl Signature {
+    pub(crate) fn streams_requests(&self) -> bool {
+        self.rpc.shape() == Shape::Bidi
+    }
+
+    pub(crate) fn streams_responses(&self) -> bool {
+        self.rpc.shape() != Shape::Unary
+    }
+
     pub(crate) fn request(&self) -> &'static MessageType {
         self.request.get()
     }

@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use super::schema::schema;
 use super::{scalar, to_wire};
 use crate::frontend::gateway::testing::{check_request, print, scan};
+use crate::rpc::Rpc;
 
 #[test]
 fn integers_are_exact_in_every_notation() {
@@ -38,15 +39,15 @@ fn integers_are_exact_in_every_notation() {
 
 #[test]
 fn an_enum_name_counts_in_any_case_and_an_unknown_one_is_refused() {
-    for (path, template, known, number) in [
-        ("KV/Txn", r#"{"compare":[{"result":@}]}"#, "Not_Equal", "3"),
-        ("KV/Txn", r#"{"compare":[{"target":@}]}"#, "value", "3"),
-        ("KV/Txn", r#"{"failure":[{"request_range":{"sort_order":@}}]}"#, "descend", "2"),
-        ("Watch/Watch", r#"{"create_request":{"filters":["NOPUT",@]}}"#, "NoDelete", "1"),
-        ("Auth/RoleGrantPermission", r#"{"perm":{"permType":@}}"#, "write", "1"),
-        ("Maintenance/Alarm", r#"{"action":@,"unknown":"OTHER"}"#, "deactivate", "2"),
+    for (rpc, template, known, number) in [
+        (Rpc::Txn, r#"{"compare":[{"result":@}]}"#, "Not_Equal", "3"),
+        (Rpc::Txn, r#"{"compare":[{"target":@}]}"#, "value", "3"),
+        (Rpc::Txn, r#"{"failure":[{"request_range":{"sort_order":@}}]}"#, "descend", "2"),
+        (Rpc::Watch, r#"{"create_request":{"filters":["NOPUT",@]}}"#, "NoDelete", "1"),
+        (Rpc::RoleGrantPermission, r#"{"perm":{"permType":@}}"#, "write", "1"),
+        (Rpc::Alarm, r#"{"action":@,"unknown":"OTHER"}"#, "deactivate", "2"),
     ] {
-        let request = schema().rpc(&format!("/etcdserverpb.{path}")).unwrap().request();
+        let request = schema().signature(rpc).unwrap().request();
         let convert = |value: &str| to_wire::convert(request, template.replace('@', value).as_bytes());
         assert_eq!(convert(&format!("{known:?}")), Ok(convert(number).unwrap()));
         let mut unknown_names = vec![format!("{known}S")];
@@ -76,7 +77,7 @@ fn an_event_prints_the_same_wherever_its_bytes_are_split() {
     let kv = r#""kv":{"key":"aw==","mod_revision":"300","lease":"-1"}"#;
     let expected =
         format!(r#"{{"header":{{}},"cancel_reason":"\"\n","events":[{{{kv}}},{{"type":"DELETE",{kv}}}]}}"#);
-    let message_type = schema().rpc("/etcdserverpb.Watch/Watch").unwrap().response();
+    let message_type = schema().signature(Rpc::Watch).unwrap().response();
     for step in 1..40 {
         let json = print(message_type, &response.encode_to_vec(), step);
         assert_eq!(String::from_utf8(json).unwrap(), expected);
@@ -85,7 +86,7 @@ fn an_event_prints_the_same_wherever_its_bytes_are_split() {
 
 #[test]
 fn deep_nesting_is_refused_without_deep_recursion() {
-    let txn = schema().rpc("/etcdserverpb.KV/Txn").unwrap().request();
+    let txn = schema().signature(Rpc::Txn).unwrap().request();
     let nested =
         |open: &str, close: &str, depth| [open.repeat(depth), "{}".into(), close.repeat(depth)].concat();
     let transactions = nested(r#"{"success":[{"request_txn":"#, "}]}", 3000);

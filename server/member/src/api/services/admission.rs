@@ -1,6 +1,6 @@
 //! [`Admission`]: authentication and authorization of one gRPC call, and its line in the audit log.
 //!
-//! The [`policy`] table has one row per RPC, with the [`Requirement`] that its caller must meet, such as
+//! Each RPC and each HTTP route has a [`Requirement`] that its caller must meet, such as
 //! being a known user or being root. Permissions on keys are not checked here. They are checked where the
 //! data is read or changed, so that they cannot change in between.
 
@@ -12,20 +12,19 @@ use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::auth::Auth;
 use tokio::time::Instant;
 
-use super::failover::Treatment;
-use crate::api::services::ServiceContext;
-use crate::api::services::access::Caller;
+use super::call::Caller;
+use super::{Call, Member};
 use crate::api::traces::Span;
-use crate::rpc::fairness::{Account, Connection, UNCOUNTED_BYTES_MAX};
+use crate::rpc::fairness::{Account, Connection};
 use crate::rpc::grpc::encode::ReplyBody;
+use crate::rpc::{Requirement, Rpc};
 use crate::security::auth::audit::Entry;
-use crate::security::auth::policy::{self, Requirement};
-use crate::security::auth::{Credentials, Identity, Peer};
+use crate::security::auth::{Credentials, Identity, Peer, policy};
 
 /// The auth state of one call.
-pub(super) struct Admission {
-    /// The call's gRPC path.
-    pub rpc: &'static str,
+pub(crate) struct Admission {
+    /// The gRPC path or the HTTP route.
+    path: &'static str,
     requirement: Requirement,
     peer: Option<Arc<Peer>>,
     audit: Option<Box<Entry>>,
@@ -38,21 +37,33 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Begins a call to `path`; `None` if the policy has no row for it.
-    pub(crate) fn begin(context: &ServiceContext, path: &str, peer: Option<Arc<Peer>>) -> Option<Self> {
-        let (rpc, requirement) = policy::row(path)?;
-        let log = context.shared.authenticator.audit.as_ref();
+    /// Begins a call to `rpc`.
+    pub(crate) fn of_rpc(member: &Member, rpc: Rpc, peer: Option<Arc<Peer>>) -> Self {
+        Self::begin(member, rpc.path(), rpc.requirement(), peer)
+    }
+
+    /// Begins a plain HTTP request for `path`; `None` if the [`policy`] has no row for it.
+    pub(crate) fn of_route(member: &Member, path: &str, peer: Option<Arc<Peer>>) -> Option<Self> {
+        policy::row(path).map(|(path, requirement)| Self::begin(member, path, requirement, peer))
+    }
+
+    fn begin(member: &Member, path: &'static str, requirement: Requirement, peer: Option<Arc<Peer>>) -> Self {
         // Each message of such a stream gets its own audit line, so the call itself gets none.
-        let log = if requirement == Requirement::EachMessage { None } else { log };
-        Some(Self {
-            audit: log.map(|log| log.begin(rpc, peer.as_deref())),
-            rpc,
+        let log = member.authenticator.audit.as_ref().filter(|_| requirement != Requirement::EachMessage);
+        Self {
+            audit: log.map(|log| log.begin(path, peer.as_deref())),
+            path,
             requirement,
             peer,
             account: Account::default(),
             span: Span::default(),
             request_bytes: 0,
-        })
+        }
+    }
+
+    /// The client's end of the call's connection, if it has one.
+    pub(super) fn peer(&self) -> Option<&Peer> {
+        self.peer.as_deref()
     }
 
     /// The connection of the call, if it has one.
@@ -62,37 +73,30 @@ impl Admission {
 
     /// Adds what `request` refers to, such as its keys, to the audit line and the trace.
     pub(crate) fn describe(&mut self, request: &dyn Any) {
-        self.span = self.span.operation(self.rpc, request);
+        self.span = self.span.operation(self.path, request);
         if let Some(entry) = &mut self.audit {
             entry.describe(request);
         }
     }
 
     /// Tells the audit log which members `request` changes, with their peer URLs.
-    pub(crate) fn describe_members(&mut self, request: &dyn Any, context: &ServiceContext) {
+    pub(crate) fn describe_members(&mut self, request: &dyn Any, member: &Member) {
         if let Some(entry) = &mut self.audit {
-            entry.describe_members(request, || context.node.members());
+            entry.describe_members(request, || member.node.members());
         }
     }
 
-    /// Identifies and checks the caller, and replaces `context` with one that acts for that caller. `arrived`
-    /// is when the call arrived, and `treatment` is how it is handled while this member is unable to serve.
+    /// Identifies and checks the caller, and makes `call` act for it. `arrived` is when the call arrived.
     pub(crate) async fn admit(
         &mut self,
-        context: &mut Arc<ServiceContext>,
+        call: &mut Call,
         headers: &HeaderMap,
         arrived: Instant,
-        treatment: Treatment,
     ) -> Result<(), ClientError> {
-        let mut caller = self.identify(context, headers).await?;
-        if caller.credentials.is_none() {
-            // A router that is used inside the process may have been given a context that already acts for a
-            // user.
-            caller.actor = caller.actor.or_else(|| context.actor().cloned());
-        }
+        let mut caller = self.identify(call, headers).await?;
         // `credentials` is set only for a stream, whose caller is identified again for each message. Streams
         // are not subject to fair queuing, so who has opened one matters only for the report of the load.
-        let fairness = &context.shared.fairness;
+        let fairness = &call.fairness;
         self.account = match (self.connection(), &caller.credentials) {
             (None, _) => Account::default(),
             (Some(connection), None) => {
@@ -100,35 +104,23 @@ impl Admission {
                 caller.flow.account()
             }
             (Some(connection), Some(credentials)) => {
-                let identity = (context.shared.authenticator).identify(&context.reader().auth(), credentials);
+                let identity = call.authenticator.identify(&call.reader().auth(), credentials);
                 let actor = identity.ok().and_then(|identity| identity.actor);
                 fairness.account(connection, actor.as_ref().map(|actor| &actor.name))
             }
         };
-        (caller.span, caller.arrived) = (self.span.clone(), Some(arrived));
-        caller.request_bytes = self.request_bytes;
-        caller.failover_wait = treatment.barrier_wait(context, headers, self.peer.as_deref());
-        // A new context costs an allocation, so the shared one is kept if the caller needs nothing of its
-        // own.
-        if caller.actor.is_some()
-            || caller.failover_wait.is_some()
-            || caller.credentials.is_some()
-            || !caller.flow.is_none()
-            || self.span.is_recording()
-            || self.request_bytes > UNCOUNTED_BYTES_MAX
-        {
-            *context = context.with_caller(caller);
-        }
+        call.caller = Caller {
+            span: self.span.clone(),
+            arrived: Some(arrived),
+            request_bytes: self.request_bytes,
+            ..caller
+        };
         Ok(())
     }
 
     /// Determines who the caller is, and checks the call's [`Requirement`]. It skips that work if nothing
     /// needs the caller's identity.
-    async fn identify(
-        &mut self,
-        context: &ServiceContext,
-        headers: &HeaderMap,
-    ) -> Result<Caller, ClientError> {
+    async fn identify(&mut self, call: &Call, headers: &HeaderMap) -> Result<Caller, ClientError> {
         let requirement = self.requirement;
         match requirement {
             Requirement::Public => return Ok(Caller::default()),
@@ -137,29 +129,29 @@ impl Admission {
                 // A keep-alive stream stays identified even if the key that signed its token is replaced
                 // later. A renewal gives access to nothing new, and the lease could expire before its client
                 // has logged in again.
-                if self.rpc == "/etcdserverpb.Lease/LeaseKeepAlive" && Credentials::has_token(headers) {
+                if self.path == Rpc::LeaseKeepAlive.path() && Credentials::has_token(headers) {
                     credentials = credentials.outlasting_key();
-                    let auth = context.reader().auth();
+                    let auth = call.reader().auth();
                     // The result is ignored here, because each message is checked by itself.
-                    drop(context.shared.authenticator.identify(&auth, &credentials));
+                    drop(call.authenticator.identify(&auth, &credentials));
                 }
                 return Ok(Caller { credentials: Some(credentials), ..Caller::default() });
             }
             // A lock can wait for so long that auth is enabled meanwhile, so its caller is always identified.
             Requirement::Recipe => {}
             _ if self.audit.is_some()
-                || context.reader().is_auth_enabled()
+                || call.reader().is_auth_enabled()
                 || Credentials::has_token(headers) => {}
             // The archive records who made each change, and takes that name from the client certificate.
-            _ if context.reader().has_timeline()
+            _ if call.reader().has_timeline()
                 && self.peer.as_deref().and_then(Peer::common_name).is_some() => {}
             _ => return Ok(Caller::default()),
         }
         let credentials = Credentials::of(headers, self.peer.clone());
-        let decide = |auth: &Auth, identity: &Identity| decide(requirement, auth, identity);
-        let (actor, decision) = context.judge(&credentials, decide).await;
+        let (actor, decision) =
+            call.judge(&credentials, |auth, identity| decide(requirement, auth, identity)).await;
         if let Some(entry) = &mut self.audit {
-            entry.identify(actor.as_ref(), &context.reader().auth(), decision.is_ok());
+            entry.identify(actor.as_ref(), &call.reader().auth(), decision.is_ok());
         }
         match decision {
             Err(error) if requirement == Requirement::Recipe => return Err(error.without_code()),
