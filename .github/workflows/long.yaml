@@ -40,6 +40,7 @@ jobs:
           - kubernetes
           - first-light
           - quotas
+          - runaway
           - replica
           - put-back
           - informers

@@ -110,6 +110,7 @@ resources:
 # History to keep. "0" leaves compaction to a client, such as kube-apiserver.
 autoCompactionRetention: 1h
 # Discards the oldest history when the database nears its quota, even if the retention would keep it.
+# With false, a runaway Kubernetes controller is not contained either.
 compactNearQuota: true
 # Limits on the live data below prefixes, such as "/tenants/*/=536870912".
 prefixQuotas: []

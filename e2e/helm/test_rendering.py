@@ -135,8 +135,10 @@ def test_compaction_near_the_quota_is_on_by_a_variable_that_an_older_image_ignor
     for values in ({}, {"image": {"tag": "3.7.1-kelson.0.4.0"}}):
         assert '{name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}' in members(values)
         assert "--compact-near-quota" not in members(values)
+    # Without the variable, it would be on for Kubernetes' data.
+    assert '{name: ETCD_COMPACT_NEAR_QUOTA, value: "false"}' in members({"compactNearQuota": False})
     # Helm deletes a key whose value is null, as if the release's chart had never had it.
-    for values in ({"compactNearQuota": False}, {"compactNearQuota": None}, {"extraArgs": ["--compact-near-quota=false"]}):
+    for values in ({"compactNearQuota": None}, {"extraArgs": ["--compact-near-quota=false"]}):
         assert "ETCD_COMPACT_NEAR_QUOTA" not in members(values)
     assert 'ETCD_QUOTA_PREFIX_BYTES, value: "/a/*/=100,/b/=-1"' in members({"prefixQuotas": ["/a/*/=100", "/b/=-1"]})
 

@@ -80,14 +80,16 @@ def copy_authorities(source: Host, target: Host) -> None:
 
 
 class ControlPlane:
-    """Builds a control plane on etcd, and waits until its mirror pods are ready.
+    """Builds a control plane on etcd, or on another `store_image`, and waits until its mirror pods are ready.
 
     The nodes are m1 to m`size` at 10.0.0.1 and so on. With more than one node, an HAProxy on a host of its own is the controlPlaneEndpoint.
     Each kubelet talks to its own node's API server, unless `kubelets_use_balancer`, which is what older releases of kubeadm set up.
     The workstation has `kelson`, and `kubectl` with an administrator's kubeconfig. The nodes have ETCD_IMAGE and KELSON_IMAGE.
     """
 
-    def __init__(self, lab: Lab, size: int, *, kubelets_use_balancer: bool = False, store_flags: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, lab: Lab, size: int, *, kubelets_use_balancer: bool = False, store_image: str = ETCD_IMAGE, store_flags: dict[str, str] | None = None
+    ) -> None:
         require_nodes()
         require("etcd", *(["haproxy"] if size > 1 else []))
         self.lab = lab
@@ -95,14 +97,14 @@ class ControlPlane:
         self.address = self._start_balancer() if size > 1 else self.nodes[0].address
         on_each(self.nodes, install_node)
         self.load(image_of(ETCD_IMAGE, "etcd"), kelson_image(kelson(), KELSON_IMAGE), component_image("kube-apiserver"))
-        self._write_certificates(store_flags or {})
+        self._write_certificates(store_image, store_flags or {})
         on_each(self.nodes, lambda node: self._start_node(node, self.address if kubelets_use_balancer else node.address))
 
         self.kubeconfig = (self.nodes[0].root / ADMIN_KUBECONFIG[1:]).read_text()
         link_programs(self.workstation, "kubectl")
         self.workstation.write("/root/.kube/config", self.kubeconfig, 0o600)
         self.api = Api(self.workstation, self.address, self.kubeconfig)
-        self.wait_until_settled(ETCD_IMAGE)
+        self.wait_until_settled(store_image)
         # The API server belongs to this group when it calls a kubelet for `kubectl exec` or `kubectl logs`.
         self.workstation.run("kubectl create clusterrolebinding admins --clusterrole cluster-admin --group kubeadm:cluster-admins")
 
@@ -144,10 +146,10 @@ class ControlPlane:
         balancer.run("systemctl daemon-reload; systemctl enable --quiet --now haproxy")
         return balancer.address
 
-    def _write_certificates(self, store_flags: dict[str, str]) -> None:
+    def _write_certificates(self, store_image: str, store_flags: dict[str, str]) -> None:
         flags = {"initial-cluster": ",".join(f"{node.name}=https://{node.address}:2380" for node in self.nodes), **store_flags}
         for node in self.nodes:
-            write_yaml(node, "/root/kubeadm.yaml", *init_configuration(node, self.address, ETCD_IMAGE, flags))
+            write_yaml(node, "/root/kubeadm.yaml", *init_configuration(node, self.address, store_image, flags))
         first, *others = self.nodes
         _run_phases(first, "certs all", "kubeconfig super-admin")
         for node in others:

@@ -103,7 +103,7 @@ groups:
           severity: critical
         annotations:
           summary: The NOSPACE alarm is active, and puts are refused.
-          description: '{{ $labels.job }} has filled its quota or its disks. Delete keys and then compact. `kelson doctor` names the largest prefix, or the full disk.'
+          description: '{{ $labels.job }} has filled its quota or its disks. `kelson doctor` says whether to compact, to delete keys or to free a disk.'
           runbook_url: docs/recovery/quota.md
       - alert: KelsonCorruptAlarm
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"} and on (job, instance) kelson_build_info) > 0
@@ -192,8 +192,17 @@ groups:
           severity: warning
         annotations:
           summary: The data takes more than 80% of the quota.
-          description: '{{ $labels.instance }} will refuse writes at the quota. Delete keys and then compact. `kelson doctor` names the largest prefix.'
+          description: '{{ $labels.instance }} will refuse writes at the quota. `kelson doctor` says whether compacting is enough.'
           runbook_url: docs/sizing.md#quota
+      - alert: KelsonRunawayResource
+        expr: max without (instance, pod) (kelson_runaway_resource) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A Kubernetes resource fills the quota.
+          description: 'Writes to {{ $labels.resource }} are {{ $labels.writes }}. Stop the controller that writes it, and delete the surplus objects. If you need them all, raise the quota.'
+          runbook_url: docs/recovery/quota.md#a-kubernetes-resource-fills-the-quota
       - alert: KelsonPrefixQuotaNearlyUsed
         expr: kelson_prefix_quota_used_ratio >= 0.8
         for: 10m

@@ -99,8 +99,8 @@ spec:
         - {name: ETCD_SELF_ADD_REJOIN_DELAY, value: {{ default "0s" .Values.rejoinDelay | quote }}}
         {{- /* A member refuses a variable whose flag is given too. */}}
         {{- $isOverridden := regexMatch "compact-near-quota|ETCD_COMPACT_NEAR_QUOTA" (toJson (list .Values.extraArgs .Values.extraEnv)) }}
-        {{- if and .Values.compactNearQuota (not $isOverridden) }}
-        - {name: ETCD_COMPACT_NEAR_QUOTA, value: "true"}
+        {{- if and (kindIs "bool" .Values.compactNearQuota) (not $isOverridden) }}
+        - {name: ETCD_COMPACT_NEAR_QUOTA, value: {{ .Values.compactNearQuota | quote }}}
         {{- end }}
         {{- if .Values.archive.allowPlaintext }}
         - {name: ETCD_ALLOW_PLAINTEXT_BACKUPS, value: "true"}

@@ -470,6 +470,7 @@ impl Cluster {
             max_request_bytes: config.max_request_bytes,
             max_txn_ops: 128,
             quota_backend_bytes: self.inner.spaces.get().map_or(0, |spaces| spaces.setup.quota_bytes),
+            compacts_near_quota: self.inner.spaces.get().map(|spaces| spaces.setup.compacts_near_quota),
             warning_unary_request_duration: config.warning_apply_duration,
         };
         let seed = self.inner.random.lock().number();
@@ -490,8 +491,8 @@ impl Cluster {
         if let Some(archiving) = self.inner.archiving.get() {
             tasks.spawn(archiving.run(node.clone(), executor.clone(), services.faults.clone()));
         }
-        if let Some(spaces) = self.inner.spaces.get() {
-            tasks.spawn(calls::keep_space(services.clone(), spaces.setup.compacts_near_quota));
+        if self.inner.spaces.get().is_some() {
+            tasks.spawn(calls::keep_space(services.clone()));
         }
         // Only membership changes depend on names.
         if self.inner.plan.changes_members() {

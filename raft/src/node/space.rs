@@ -44,6 +44,7 @@ pub(crate) struct SpaceState {
     /// What the decision was made from.
     facts: Mutex<Facts>,
     quota_bytes: Mutex<Option<u64>>,
+    quota_reserve_bytes: AtomicU64,
     pub(super) decision: watch::Sender<Decision>,
     /// [`ClusterDecision::write_bytes_per_second`], or 0. Every write reads it.
     write_rate: AtomicU64,
@@ -61,7 +62,14 @@ impl SpaceState {
         // In this order, a put between the two reads counts as live, and not as history.
         let (in_use_bytes, live_bytes) = (store.projected_in_use(), store.live_in_use().into_inner());
         let has_alarm = !store.quota_alarms().is_empty();
-        Data { quota_bytes: *self.quota_bytes.lock(), in_use_bytes, live_bytes, has_alarm, is_deleting }
+        Data {
+            quota_bytes: *self.quota_bytes.lock(),
+            quota_reserve_bytes: self.quota_reserve_bytes.load(Ordering::Relaxed),
+            in_use_bytes,
+            live_bytes,
+            has_alarm,
+            is_deleting,
+        }
     }
 }
 
@@ -69,6 +77,11 @@ impl Node {
     /// Sets the quota that this member's decisions about space assume, in bytes. There is none by default.
     pub fn set_quota(&self, bytes: Option<u64>) {
         *self.inner.space.quota_bytes.lock() = bytes;
+    }
+
+    /// Sets the bytes above the quota that the server lets writes use. There are none by default.
+    pub fn set_quota_reserve(&self, bytes: u64) {
+        self.inner.space.quota_reserve_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns what the cluster must do about space, given the database's present size and the newest
@@ -156,6 +169,7 @@ impl SpaceKeeper {
             self.give_up(&facts, &decision, read_wait.as_ref());
             let is_urgent = facts.data.is_deleting
                 || decision.cluster.history_fills_quota
+                || decision.cluster.history_fills_reserve
                 || decision.cluster.write_bytes_per_second.is_some()
                 || decision.room.bytes.is_some_and(|bytes| bytes < DiskSpace::PACED_BELOW_BYTES);
             self.state.intake.renew(logged_bytes, decision.intake_bytes);

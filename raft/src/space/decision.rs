@@ -35,6 +35,10 @@ const QUOTA_NEAR_PERCENT: u64 = 80;
 /// in percent.
 const HISTORY_PERCENT: u64 = 10;
 
+/// Divisor of the reserve above the quota. With less than that part left, even light writers wait for a
+/// compaction.
+const LAST_QUOTA_RESERVE_DIVISOR: u64 = 16;
+
 /// Time for which a compaction waits for long reads of which none advances.
 const READ_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time for which a compaction waits for long reads while puts are refused. An ordinary list ends within it.
@@ -115,6 +119,8 @@ pub(crate) struct LongReads {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Data {
     pub(crate) quota_bytes: Option<u64>,
+    /// Bytes above the quota that the server lets writes use.
+    pub(crate) quota_reserve_bytes: u64,
     pub(crate) in_use_bytes: u64,
     /// A lower and an upper bound on the bytes that would be in use without any history.
     pub(crate) live_bytes: (u64, u64),
@@ -172,6 +178,11 @@ impl Default for LogLimit {
 pub struct ClusterDecision {
     /// Whether history should be discarded, because it fills the quota.
     pub history_fills_quota: bool,
+    /// Whether history should be discarded, because the database is in the reserve above its quota, and
+    /// history takes a quarter of the room that the live keys leave.
+    pub history_fills_reserve: bool,
+    /// Whether history takes half of that room, from which on writes can be waiting for a compaction.
+    pub history_delays_writes: bool,
     /// Whether history should be discarded, because it fills the disk of a voter that the quorum needs.
     pub history_fills_disks: bool,
     /// Whether puts must be refused, because the disk of a voter that the quorum needs is full.
@@ -334,7 +345,8 @@ fn judge_quota(facts: &Facts, quota_bytes: u64, decision: &mut Decision) {
     let data = facts.data;
     let reaches = |bytes, percent| reaches(bytes, percent, quota_bytes);
     let lacks_room = reaches(data.in_use_bytes, QUOTA_ROOM_PERCENT);
-    let left = quota_bytes.saturating_sub(data.in_use_bytes);
+    let ceiling = quota_bytes.saturating_add(data.quota_reserve_bytes);
+    let left = ceiling.saturating_sub(data.in_use_bytes);
     decision.hurries |= lacks_room && data.is_deleting;
     decision.gives_up_long_reads |=
         lacks_room && facts.long_reads.is_some_and(|reads| reads.quota_bytes > left / 2);
@@ -344,6 +356,16 @@ fn judge_quota(facts: &Facts, quota_bytes: u64, decision: &mut Decision) {
     // Under an alarm no put succeeds, so any history goes if that may be enough to clear it.
     let may_clear_alarm = data.has_alarm && lacks_room && !reaches(data.live_bytes.0, QUOTA_ROOM_PERCENT);
     decision.cluster.history_fills_quota = prevents_alarm || may_clear_alarm;
+
+    if data.quota_reserve_bytes > 0 && data.in_use_bytes >= quota_bytes {
+        let room = ceiling.saturating_sub(data.live_bytes.1);
+        let history = data.history_bytes();
+        // Without any room, only a deletion helps.
+        decision.cluster.history_fills_reserve = room > 0 && history >= room / 4;
+        decision.cluster.history_delays_writes = room > 0 && history >= room / 2;
+        decision.gives_up_long_reads |= left <= data.quota_reserve_bytes / LAST_QUOTA_RESERVE_DIVISOR
+            && facts.long_reads.is_some_and(|reads| reads.waited >= READ_GRACE);
+    }
 }
 
 impl Facts {

@@ -153,7 +153,7 @@ fn the_cluster_pays_only_for_a_disk_that_its_quorum_needs() {
 
 fn with_quota(in_use_bytes: u64, live_bytes: (u64, u64), has_alarm: bool) -> Facts {
     Facts {
-        data: Data { quota_bytes: Some(100), in_use_bytes, live_bytes, has_alarm, is_deleting: false },
+        data: Data { quota_bytes: Some(100), in_use_bytes, live_bytes, has_alarm, ..Data::default() },
         ..member([1000, 0, 0, 0, 0])
     }
 }
@@ -173,6 +173,34 @@ fn history_goes_near_the_quota_if_that_prevents_or_may_clear_the_alarm() {
     ] {
         let facts = with_quota(in_use, live, has_alarm);
         assert_eq!(given_up(&facts), expected, "{facts:?}");
+    }
+}
+
+#[test]
+fn in_the_reserve_history_goes_by_its_share_of_the_room() {
+    for (reserve, in_use, live, expected) in [
+        (0, 108, 102, (false, false)),
+        (10, 99, 94, (false, false)),
+        (10, 103, 102, (false, false)),
+        (10, 104, 102, (true, false)),
+        (10, 106, 102, (true, true)),
+        (10, 120, 110, (false, false)),
+    ] {
+        let mut facts = with_quota(in_use, (live, live), false);
+        facts.data.quota_reserve_bytes = reserve;
+        let cluster = decide(&facts).cluster;
+        assert_eq!((cluster.history_fills_reserve, cluster.history_delays_writes), expected, "{facts:?}");
+    }
+}
+
+#[test]
+fn a_long_read_may_use_half_of_what_is_left_of_the_reserve() {
+    for (in_use, growth, expected) in [(104, 3, false), (104, 4, true), (110, 0, true)] {
+        let mut facts = with_quota(in_use, (100, 100), false);
+        facts.data.quota_reserve_bytes = 10;
+        let waited = Duration::from_secs(5);
+        facts.long_reads = Some(LongReads { waited, quota_bytes: growth, ..LongReads::default() });
+        assert_eq!(decide(&facts).gives_up_long_reads, expected, "{facts:?}");
     }
 }
 

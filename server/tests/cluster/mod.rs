@@ -57,6 +57,7 @@ mod quota_alarm;
 mod raised;
 mod removal;
 mod replicas;
+mod runaway;
 mod self_heal;
 mod settings;
 #[cfg(target_os = "linux")]

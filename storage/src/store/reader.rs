@@ -23,8 +23,8 @@ use crate::error::{Fault, Rejected};
 use crate::feature_level::FeatureLevel;
 use crate::history_id::HistoryId;
 use crate::member::MemberRecord;
-use crate::mvcc::index::IndexRoot;
 use crate::mvcc::index::prefixes::Usage;
+use crate::mvcc::index::{IndexRoot, KeyMeta};
 use crate::mvcc::range::{Newest, RangeResult, Reading, Records, Span};
 use crate::revision::{LogPosition, Revision};
 use crate::tables::{DatabaseSize, Row, RowSize, Tables};
@@ -520,6 +520,12 @@ impl ReadView {
     /// missing.
     pub fn large_children(&self, prefix: &[u8], bytes_min: u64, steps_max: u64) -> Vec<Usage> {
         self.root.large_children(prefix, bytes_min, steps_max)
+    }
+
+    /// Returns `count` live keys, cut to `len_max` bytes, with their entries in the index. Each stands for an
+    /// equal share of the live records' bytes, so a large key can be repeated.
+    pub fn sample(&self, count: u64, len_max: usize) -> Vec<(Vec<u8>, KeyMeta)> {
+        self.root.sample(count, len_max)
     }
 
     /// Reads a range at the view's revision, or at an older one that the request names.

@@ -198,6 +198,15 @@ pub(super) const STEPS: &[Step] = &[
         }),
     },
     Step {
+        name: "runaway",
+        help: "five kinds of runaway controller, under a real kubelet, on Kelson and on etcd (needs root, Go and micromamba)",
+        action: Action::Scenarios(Scenarios {
+            tests: &["e2e/kubernetes/test_runaway.py"],
+            install: &["hosts", "etcd", "kubernetes"],
+            jobs: 1,
+        }),
+    },
+    Step {
         name: "replica",
         help: "kube-apiserver on a replica alone, through changes of the leader (needs micromamba)",
         action: Action::Scenarios(Scenarios {

@@ -79,6 +79,7 @@ impl Member {
             max_request_bytes: config.max_request_bytes,
             max_txn_ops: 1_000_000,
             quota_backend_bytes: 0,
+            compacts_near_quota: None,
             warning_unary_request_duration: Duration::from_secs(3600),
         };
         let node = Node::start(environment, config).await.unwrap();

@@ -17,8 +17,8 @@ pub struct StorageSettings {
 /// What keeps the database from reaching its quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaSettings {
-    /// `--compact-near-quota`.
-    pub compacts_near_quota: bool,
+    /// `--compact-near-quota`; `None` if it is not given, in which case it depends on the store's data.
+    pub compacts_near_quota: Option<bool>,
     /// `--quota-prefix-bytes`.
     pub prefix_rules: PrefixRules,
     /// The rules of `--quota-prefix-bytes` that cannot work.
@@ -39,6 +39,8 @@ impl QuotaSettings {
                 flawed_rules.push(Flaw::new(rules, cause.to_owned()));
             }
         }
-        Ok(Self { compacts_near_quota: values.bool("compact-near-quota"), prefix_rules, flawed_rules })
+        let compacts_near_quota =
+            values.is_given("compact-near-quota").then(|| values.bool("compact-near-quota"));
+        Ok(Self { compacts_near_quota, prefix_rules, flawed_rules })
     }
 }

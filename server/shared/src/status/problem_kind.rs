@@ -62,8 +62,8 @@ struct Row {
     remedy: &'static str,
 }
 
-/// Declares [`ProblemKind`] from one row per kind. Each threshold becomes a constant of this module, which the
-/// check uses and the meaning quotes.
+/// Declares [`ProblemKind`] from one row per kind. Each threshold becomes a constant of this module, which
+/// the check uses and the meaning quotes.
 macro_rules! problem_kinds {
     ($(
         $kind:ident: $name:literal, $finder:ident, $level:ident, $link:expr,
@@ -196,10 +196,16 @@ problem_kinds! {
         LAG_ENTRIES = 1000,
         "A member is {LAG_ENTRIES} entries behind.",
         "Check its disk, its CPU and its link to the leader.";
-    Quota: "quota", Member, Advice, "docs/sizing.md#quota",
+    Runaway: "runaway", Member, Varies, "docs/recovery/quota.md#a-kubernetes-resource-fills-the-quota",
+        "A Kubernetes resource fills the quota. A fault if its new objects are refused, and advice if its \
+         updates are only slowed.",
+        "Stop the controller that writes it, for example with `kubectl scale --replicas 0`, and delete the \
+         surplus objects with kubectl. Nothing else is needed. If you need them all, raise \
+         --quota-backend-bytes.";
+    Quota: "quota", Member, Varies, "docs/sizing.md#quota",
         /// The share that is reported, of the database's quota and of the limit of a prefix.
         QUOTA_PERCENT = 80,
-        "The database uses {QUOTA_PERCENT}% of the quota.",
+        "The database uses {QUOTA_PERCENT}% of the quota. A fault once the current keys alone fill it.",
         "Delete the keys that you do not need and then compact, or raise --quota-backend-bytes. Puts are \
          refused at 100%.";
     SmallVolume: "small_volume", Member, Advice, "docs/sizing.md#disk-space",
@@ -327,7 +333,8 @@ problem_kinds! {
          has never compacted.",
         "Set or shorten --auto-compaction-retention, unless a client such as kube-apiserver compacts.";
     CompactNearQuota: "compact_near_quota", Doctor, Advice, "docs/sizing.md#quota",
-        "Kubernetes uses the cluster, and a member lacks `--compact-near-quota`.",
+        "Kubernetes uses the cluster, and a member has `--compact-near-quota=false`, or is older than 0.12.0 \
+         and lacks the flag.",
         "Start all members with --compact-near-quota.";
     Versions: "versions", Doctor, Advice, "docs/changes.md#upgrade",
         "The members run different releases, or one that is too old for this one.",
@@ -367,6 +374,16 @@ const ASK_AGAIN_REMEDY: &str = "Run this again. If it lasts, see the logs of the
 pub const QUOTA_ALARM_REMEDY: &str = "Delete the keys that you do not need, and then run `kelson \
     compact latest`, because only a compaction frees their space. Or raise --quota-backend-bytes. The alarm \
     clears by itself below 90% of the quota, unless an operator has raised it.";
+
+/// The remedy for a quota that history fills. It replaces those of [`ProblemKind::Quota`] and
+/// [`ProblemKind::Alarm`].
+pub const HISTORY_REMEDY: &str = "Run `kelson compact latest`. No key needs to be deleted. To keep it from \
+    happening again, set --compact-near-quota, or set or shorten --auto-compaction-retention.";
+
+/// The remedy for a quota that the current keys fill, without one resource that is to blame. It replaces that
+/// of [`ProblemKind::Quota`].
+pub const FULL_QUOTA_REMEDY: &str = "Raise --quota-backend-bytes, or delete the keys that you do not need \
+    and then compact.";
 
 /// The page about a NOSPACE alarm. It replaces the link of [`ProblemKind::Alarm`].
 pub const NOSPACE_LINK: &str = "docs/recovery/quota.md";

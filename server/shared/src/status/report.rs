@@ -143,6 +143,9 @@ impl Report {
         let quotas = &mut self.quotas;
         (quotas.prefix_rules, quotas.is_used_by_kubernetes) = (None, false);
         quotas.prefixes.iter_mut().for_each(|usage| usage.prefix = None);
+        for runaway in &mut quotas.runaways {
+            (runaway.resource, runaway.namespace) = (None, None);
+        }
         quotas.flawed_rules.iter_mut().for_each(|flaw| flaw.rule = None);
         for watcher in &mut self.watchers.slowest {
             watcher.range.clear();
@@ -413,6 +416,9 @@ pub struct Alarm {
 pub struct Database {
     /// The size of the data before compression, which counts towards the quota.
     pub in_use_bytes: u64,
+    /// About what `in_use_bytes` would be without any history; `None` in a report of a release before 0.12.0.
+    #[serde(default)]
+    pub live_bytes: Option<u64>,
     /// The larger of `in_use_bytes` and the space that the file takes.
     pub allocated_bytes: u64,
     /// The quota; `None` if it is disabled.
@@ -431,7 +437,7 @@ pub struct Database {
 /// What keeps the reporting member's database below its quota.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Quotas {
-    /// `--compact-near-quota`.
+    /// Whether `--compact-near-quota` is on, explicitly or because of Kubernetes' data.
     pub compacts_near_quota: bool,
     /// The time since the member last compacted because space was short.
     pub compaction_age_seconds: Option<u64>,
@@ -443,6 +449,22 @@ pub struct Quotas {
     pub prefixes: Vec<PrefixQuota>,
     /// The rules that cannot work.
     pub flawed_rules: Vec<FlawedRule>,
+    /// The Kubernetes resources whose writes are refused or slowed, because they fill the quota.
+    #[serde(default)]
+    pub runaways: Vec<Runaway>,
+}
+
+/// A Kubernetes resource that fills the quota.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Runaway {
+    /// The prefix of its keys; `None` if keys are hidden.
+    pub resource: Option<String>,
+    /// The namespace that has most of its growth; `None` if there is none, or keys are hidden.
+    pub namespace: Option<String>,
+    /// The size of its live keys.
+    pub bytes: u64,
+    /// Whether its new objects are refused. Otherwise its updates wait for compactions.
+    pub is_refused: bool,
 }
 
 /// A rule of `--quota-prefix-bytes` that cannot work.

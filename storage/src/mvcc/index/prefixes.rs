@@ -8,7 +8,7 @@
 //! offsets finds every child that is at least as large as the spacing.
 
 use super::node::Node;
-use super::{IndexRoot, Sum, read};
+use super::{IndexRoot, KeyMeta, Sum, read};
 
 /// Maximum number of bytes by which a child's name is longer than its parent's. A longer segment is split
 /// there, which bounds the cost of long keys.
@@ -53,7 +53,7 @@ impl IndexRoot {
         let (total, bytes) = self.measure(prefix, true);
         let (mut children, mut offset) = (Vec::new(), bytes.start);
         while offset < bytes.end {
-            let key = key_at_byte(&self.node, offset, prefix.len() + SEGMENT_BYTES_MAX);
+            let (key, _) = key_at_byte(&self.node, offset, prefix.len() + SEGMENT_BYTES_MAX);
             let (name, is_prefix) = child_of(prefix.len(), &key);
             let (child, bytes) = self.measure(name, is_prefix);
             children.push(child);
@@ -73,13 +73,21 @@ impl IndexRoot {
         let stride = bytes_min.max(total.bytes.div_ceil(steps_max.max(1)));
         let (mut children, mut offset) = (Vec::new(), bytes.start);
         while offset < bytes.end {
-            let key = key_at_byte(&self.node, offset, prefix.len() + SEGMENT_BYTES_MAX);
+            let (key, _) = key_at_byte(&self.node, offset, prefix.len() + SEGMENT_BYTES_MAX);
             let (name, is_prefix) = child_of(prefix.len(), &key);
             let (child, bytes) = self.measure(name, is_prefix);
             children.push(child);
             offset = bytes.end.max(offset.saturating_add(stride));
         }
         children
+    }
+
+    /// Returns the live keys at `count` evenly spaced byte offsets, cut to `len_max` bytes, with their
+    /// entries. A key that is larger than the spacing is repeated. Each costs one descent.
+    pub(crate) fn sample(&self, count: u64, len_max: usize) -> Vec<(Vec<u8>, KeyMeta)> {
+        let offsets = (0..count).map(|number| self.sum.bytes * number / count);
+        let offsets = offsets.filter(|offset| *offset < self.sum.bytes);
+        offsets.map(|offset| key_at_byte(&self.node, offset, len_max)).collect()
     }
 
     /// Returns the record bytes of the live keys that begin with `prefix`. It costs two descents.
@@ -108,9 +116,9 @@ fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
-/// Returns the first `len_max` bytes of the live key whose record covers `offset`, which must be below the
-/// sum of `node`. Tombstones have no size, so any number of them is skipped in one descent.
-fn key_at_byte(mut node: &Node, mut offset: u64, len_max: usize) -> Vec<u8> {
+/// Returns the first `len_max` bytes and the entry of the live key whose record covers `offset`, which must
+/// be below the sum of `node`. Tombstones have no size, so any number of them is skipped in one descent.
+fn key_at_byte(mut node: &Node, mut offset: u64, len_max: usize) -> (Vec<u8>, KeyMeta) {
     const IN_RANGE: &str = "the offset is below the node's sum";
     let mut covers = |sum: Sum| match offset.checked_sub(sum.bytes) {
         Some(rest) => {
@@ -127,9 +135,9 @@ fn key_at_byte(mut node: &Node, mut offset: u64, len_max: usize) -> Vec<u8> {
             }
             Node::Leaf(leaf) => {
                 let at = (0..leaf.len()).find(|at| covers(Sum::of(Some(leaf.meta(*at)))));
-                let suffix = leaf.keys.suffix(at.expect(IN_RANGE));
-                let key = leaf.keys.prefix().iter().chain(suffix);
-                return key.take(len_max).copied().collect();
+                let at = at.expect(IN_RANGE);
+                let key = leaf.keys.prefix().iter().chain(leaf.keys.suffix(at));
+                return (key.take(len_max).copied().collect(), leaf.meta(at));
             }
         }
     }
@@ -143,7 +151,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::sample::select;
 
-    use super::super::{Index, KeyMeta};
+    use super::super::Index;
     use super::*;
     use crate::revision::Revision;
 
@@ -190,6 +198,15 @@ mod tests {
             let children = index(&keys.collect()).large_children(b"/", 80, 1000);
             assert!(children.iter().any(|child| child.bytes == 80), "{large}");
         }
+    }
+
+    #[test]
+    fn a_sample_has_each_live_key_in_proportion_to_its_size() {
+        let keys = [("aa", 30), ("bb", 0), ("cc", 10)].map(|(key, bytes)| (key.as_bytes().to_vec(), bytes));
+        let sample = index(&keys.into()).sample(4, 1);
+        let found: Vec<_> = sample.iter().map(|(key, meta)| (key[0], key.len(), meta.bytes)).collect();
+        assert_eq!(found, [(b'a', 1, 30), (b'a', 1, 30), (b'a', 1, 30), (b'c', 1, 10)]);
+        assert!(index(&BTreeMap::new()).sample(4, 1).is_empty());
     }
 
     proptest! {

@@ -113,8 +113,9 @@ impl Host {
         };
         if etcd_bytes > quota {
             findings.problem(format!(
-                "etcd's database would take {}, but its quota is {}. Run 'kelson compact', or raise etcd's \
-                 --quota-backend-bytes.",
+                "etcd's database would take {}, but its quota is {}. Raise etcd's \
+                 --quota-backend-bytes, because etcd has no reserve above it. If history takes the excess, \
+                 'kelson compact latest' is enough.",
                 units::bytes(etcd_bytes),
                 units::bytes(quota)
             ));

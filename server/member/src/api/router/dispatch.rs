@@ -237,7 +237,7 @@ where
         }
         drop(message);
         // Reserve a little more, so that a response that keeps growing is not repeated forever.
-        reserved = call.reserve(bytes + bytes / 8).await?;
+        reserved = call.reserve_memory(bytes + bytes / 8).await?;
     }
 }
 

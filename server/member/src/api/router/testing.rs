@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::BoxFuture;
 use hyper::body::Body;
 use kelson_raft::node::Node;
 use kelson_shared::config::auth::AuthSettings;
@@ -75,10 +75,9 @@ pub fn present_certificate<B>(request: &mut http::Request<B>, common_name: &str)
     Link::new(common_name).carry(request);
 }
 
-/// Runs the daemon's tasks for the NOSPACE alarm and, if `compacts_near_quota` is set, for that flag.
-pub fn keep_space(member: Arc<Member>, compacts_near_quota: bool) -> BoxFuture<'static, ()> {
-    let compacting = OptionFuture::from(compacts_near_quota.then(|| near_quota::run(member.clone())));
+/// Runs the daemon's tasks for the NOSPACE alarm and for `--compact-near-quota`.
+pub fn keep_space(member: Arc<Member>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        tokio::join!(biased; quota::watch(member), compacting);
+        tokio::join!(biased; quota::watch(member.clone()), near_quota::run(member));
     })
 }

@@ -101,7 +101,7 @@ impl Call {
     }
 
     /// Reserves memory for a response, and waits for it for about the request timeout.
-    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reservation, ClientError> {
+    pub(crate) async fn reserve_memory(&self, bytes: usize) -> Result<Reservation, ClientError> {
         let _span = self.caller.span.child("response_memory");
         self.budget.reserve(self.waiter(), bytes, self.node.request_timeout()).await
     }

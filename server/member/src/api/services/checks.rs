@@ -4,9 +4,9 @@
 //! | stage | checks | applies to |
 //! |---|---|---|
 //! | [`check_caller`] | 1 to 5 | every call |
-//! | [`check_request`] | 6 to 10 | Put, DeleteRange and a Txn that writes; LeaseGrant passes 6 and 7 |
-//! | [`check_response`] | 11 | the same three, if the response goes to a client |
-//! | [`Call::propose`] | 12 to 15 | every command |
+//! | [`check_request`] | 6 to 11 | Put, DeleteRange and a Txn that writes; LeaseGrant passes 6 and 7 |
+//! | [`check_response`] | 12 | the same three, if the response goes to a client |
+//! | [`Call::propose`] | 13 to 16 | every command |
 //!
 //! If several checks would fail, the client gets the error that etcd gives, with one exception: etcd checks
 //! the arguments before the credentials. Apply then checks what depends on the order of the log: the
@@ -24,7 +24,8 @@ use tokio::time::Instant;
 
 use super::admission::Admission;
 use super::kv::{self, estimate};
-use super::{Call, Limits, Member, prefix_quota, quota, volumes};
+use super::quota::{self, Fit};
+use super::{Call, Limits, Member, prefix_quota, reserve, volumes};
 use crate::rpc::Treatment;
 use crate::rpc::fairness::CALL_COST_BYTES;
 use crate::rpc::grpc::encode::check_length;
@@ -79,7 +80,7 @@ pub(crate) async fn check_caller(
 
 /// Checks a request that writes keys, and converts it to a command.
 pub(super) async fn check_request(call: &Call, request: impl WriteRequest) -> Result<Command, ClientError> {
-    check_space(call, request.cost_bytes()).await?;
+    let fit = check_space(call, request.cost_bytes()).await?;
     let encoded_bytes = request.encoded_len();
     // 8. The arguments must be valid: `key is not provided`, `too many operations in txn request` and others.
     let command = request.into_command(&call.limits)?;
@@ -90,21 +91,27 @@ pub(super) async fn check_request(call: &Call, request: impl WriteRequest) -> Re
     if prefix_quota::looks_exceeded(call, &command) {
         Box::pin(prefix_quota::refuse_if_confirmed(call, &command)).await?;
     }
+    // 11. Above the quota, a Kubernetes resource must leave room for the others: `prefix quota exceeded`, or
+    //     `database space exceeded` if no single resource is to blame.
+    if fit == Fit::Reserve {
+        Box::pin(reserve::admit(call, &command)).await?;
+    }
     Ok(command)
 }
 
 /// Checks whether there is space for a write that adds `cost_bytes`. A deletion adds none, and always passes,
 /// because that is how a client frees space.
-pub(super) async fn check_space(call: &Call, cost_bytes: u64) -> Result<(), ClientError> {
+pub(super) async fn check_space(call: &Call, cost_bytes: u64) -> Result<Fit, ClientError> {
     if cost_bytes == 0 {
-        return Ok(());
+        return Ok(Fit::Quota);
     }
     // 6. Writes slow down as a quorum's disks fill, and stop when they are full: `database space exceeded`.
     //    Rare paths like this one are boxed, to keep the future of every put small.
     if call.node.write_bytes_per_second().is_some() {
         Box::pin(call.write_pace.wait(call, cost_bytes)).await?;
     }
-    // 7. The database must stay within its quota: `database space exceeded`, and the NOSPACE alarm.
+    // 7. The database must stay within its quota, or with Kubernetes' data within the reserve above it:
+    //    `database space exceeded`, and the NOSPACE alarm.
     quota::admit(call, cost_bytes).await
 }
 
@@ -114,7 +121,7 @@ pub(super) async fn check_response(call: &Call, command: &Command) -> Result<Res
     if !estimate::may_return_records(command) {
         return Ok(Reservation::default());
     }
-    // 11. The records must fit one gRPC message: `trying to send message larger than max`. That error reveals
+    // 12. The records must fit one gRPC message: `trying to send message larger than max`. That error reveals
     //     their size, which only a caller who may read them should learn.
     if let Err(too_long) = check_length(estimate::bytes_at_least(call.reader(), command)) {
         call.reader().authorize(call.actor(), command)?;
@@ -125,7 +132,7 @@ pub(super) async fn check_response(call: &Call, command: &Command) -> Result<Res
     }
     // They must also fit the member's memory: `response memory budget exhausted`.
     let length = estimate::bytes_at_most(&call.reader().view(), command);
-    Box::pin(call.reserve(kv::Plan::estimate_memory_bytes(call, length))).await
+    Box::pin(call.reserve_memory(kv::Plan::estimate_memory_bytes(call, length))).await
 }
 
 impl Call {
@@ -140,24 +147,24 @@ impl Call {
         command: Command,
         reads: ResponseReads,
     ) -> Result<(ResponseHeader, Applied), ClientError> {
-        // 12. A member without its files could not log the write, so the client would only time out: `the
+        // 13. A member without its files could not log the write, so the client would only time out: `the
         //     member's data files were deleted, moved or replaced`.
         volumes::check_files(self)?;
         let operation = command.operation();
         let began = Instant::now();
         let queued = self.caller.span.child("queue");
-        // 13. The rest of the log entry, and a deletion's tombstones, must fit the disks too: `database space
+        // 14. The rest of the log entry, and a deletion's tombstones, must fit the disks too: `database space
         //     exceeded`.
         if self.node.write_bytes_per_second().is_some() {
             Box::pin(self.write_pace.wait_for_entry(self, &command)).await?;
         }
-        // 14. An overloaded member queues writes fairly, and sheds those of its heaviest client: `too many
+        // 15. An overloaded member queues writes fairly, and sheds those of its heaviest client: `too many
         //     requests`.
         let admitted = self.admit_write(&command).await?;
         drop(queued);
         let spans = self.caller.span.proposal();
         let stopwatch = spans.as_ref().map(|spans| spans.stopwatch.clone());
-        // 15. The node bounds the number and the bytes of its pending proposals: `too many requests`.
+        // 16. The node bounds the number and the bytes of its pending proposals: `too many requests`.
         let proposed = self.node.propose_timed(self.attribute(command), reads, stopwatch).await;
         drop(spans);
         admitted.finish(proposed.is_ok());

@@ -22,7 +22,7 @@ pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::Stat
         version: SERVER_VERSION.to_owned(),
         db_size: size.allocated.cast_signed(),
         db_size_in_use: size.in_use.cast_signed(),
-        db_size_quota: call.quota_flag_or_default(),
+        db_size_quota: call.limits.quota_flag_or_default(),
         leader: node.leader,
         raft_index: node.committed,
         raft_term: node.term,

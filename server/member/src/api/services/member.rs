@@ -22,6 +22,7 @@ use super::metrics::RequestMeters;
 use super::near_quota::NearQuotaCompactions;
 use super::prefix_quota::PrefixQuotas;
 use super::quota::KeptTombstones;
+use super::reserve::Reserve;
 use super::snapshot::SNAPSHOTS_MAX;
 use super::write_pace::WritePace;
 use crate::api::activity::Activity;
@@ -54,8 +55,25 @@ pub struct Limits {
     pub max_txn_ops: usize,
     /// Largest database in bytes (`--quota-backend-bytes`); 0: the default of 2 GiB, negative: no quota.
     pub quota_backend_bytes: i64,
+    /// `--compact-near-quota`; `None` if it is not given.
+    pub compacts_near_quota: Option<bool>,
     /// Duration above which a unary call is logged (`--warning-unary-request-duration`).
     pub warning_unary_request_duration: Duration,
+}
+
+impl Limits {
+    /// Returns the quota as Status reports it, which is negative if it is disabled.
+    pub(crate) fn quota_flag_or_default(&self) -> i64 {
+        match self.quota_backend_bytes {
+            0 => QUOTA_BYTES_DEFAULT,
+            bytes => bytes,
+        }
+    }
+
+    /// Returns the quota in bytes, or `None` if it is disabled.
+    pub(crate) fn quota_bytes(&self) -> Option<u64> {
+        u64::try_from(self.quota_flag_or_default()).ok()
+    }
 }
 
 /// The state that all handlers share. A [`Call`](super::Call) adds the caller that a handler acts for.
@@ -95,6 +113,8 @@ pub struct Member {
     pub(crate) tracer: OnceLock<Tracer>,
     /// Set at startup if `--quota-prefix-bytes` has a rule.
     pub(crate) prefix_quotas: OnceLock<Arc<PrefixQuotas>>,
+    /// Contains a runaway Kubernetes controller at the quota.
+    pub(crate) reserve: Arc<Reserve>,
     /// The compactions of `--compact-near-quota`.
     pub(crate) near_quota: Arc<NearQuotaCompactions>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
@@ -122,7 +142,9 @@ impl Member {
         authenticator: Authenticator,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Fault>) {
         let (faults, reported) = mpsc::unbounded_channel();
+        let reserve_above = limits.quota_bytes().filter(|_| limits.compacts_near_quota != Some(false));
         let member = Self {
+            reserve: Arc::new(Reserve::new(node.reader().clone(), reserve_above)),
             node,
             watch_hub,
             leases,
@@ -190,19 +212,6 @@ impl Member {
     /// Returns the size of the largest gRPC message that a client may send, in bytes.
     pub fn receive_limit_bytes(&self) -> usize {
         self.limits.max_request_bytes + GRPC_OVERHEAD_BYTES
-    }
-
-    /// Returns the quota as Status reports it, which is negative if it is disabled.
-    pub fn quota_flag_or_default(&self) -> i64 {
-        match self.limits.quota_backend_bytes {
-            0 => QUOTA_BYTES_DEFAULT,
-            bytes => bytes,
-        }
-    }
-
-    /// Returns the quota in bytes, or `None` if it is disabled.
-    pub fn quota_bytes(&self) -> Option<u64> {
-        u64::try_from(self.quota_flag_or_default()).ok()
     }
 
     /// Converts a read's error for the client. A fault also stops the member.

@@ -4,8 +4,8 @@
 //! the handler of an RPC, and [`crate::rpc::grpc`] does the framing.
 //!
 //! [`checks`] runs, in their order, all checks that precede a write. They are implemented by [`admission`],
-//! [`failover`], [`quota`], [`prefix_quota`], `write_pace.rs` and `write_queue.rs`. [`near_quota`] compacts
-//! before the quota is reached, and [`metrics`] records request durations.
+//! [`failover`], [`quota`], [`prefix_quota`], [`reserve`], `write_pace.rs` and `write_queue.rs`.
+//! [`near_quota`] compacts before the quota is reached, and [`metrics`] records request durations.
 
 mod access;
 pub(crate) mod admission;
@@ -27,6 +27,7 @@ pub(crate) mod other_members;
 pub(crate) mod prefix_quota;
 pub(crate) mod quota;
 pub(crate) mod reflection;
+pub(crate) mod reserve;
 pub(crate) mod snapshot;
 pub(crate) mod superseded;
 pub(crate) mod volumes;

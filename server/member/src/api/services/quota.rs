@@ -1,5 +1,6 @@
 //! The backend quota. As in etcd, the member that receives a request checks the quota before it validates the
 //! arguments or replicates anything. Exceeding it raises the NOSPACE alarm, which apply enforces.
+//! Only a store with Kubernetes' data goes on into its [`reserve`].
 //!
 //! The quota counts the bytes in use by rows, both live and historical, from the moment they are applied.
 //! Freed pages are reused before the file grows, so no defragmentation is needed to get below the quota. Once
@@ -24,7 +25,7 @@ use kelson_shared::rpc::errors::ClientError;
 use kelson_storage::command::{AlarmAction, AlarmKind, Command};
 use kelson_storage::feature_level::FeatureLevel;
 
-use super::{Call, Member, volumes};
+use super::{Call, Member, reserve, volumes};
 
 /// What a put costs besides key and value, in bytes. Source: etcd `kvOverhead`.
 const PUT_OVERHEAD_BYTES: u64 = 256;
@@ -53,13 +54,27 @@ fn branch_cost(ops: &[pb::RequestOp]) -> u64 {
         .sum()
 }
 
+/// Where the data of a write goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fit {
+    Quota,
+    /// Into the [`reserve`] above the quota, which decides by the write's keys.
+    Reserve,
+}
+
 /// Refuses what would not fit, and raises the alarm unless this member is a replica.
-pub(super) async fn admit(call: &Call, cost: u64) -> Result<(), ClientError> {
-    let Some(quota) = call.quota_bytes() else {
-        return Ok(());
+pub(super) async fn admit(call: &Call, cost: u64) -> Result<Fit, ClientError> {
+    let Some(quota) = call.limits.quota_bytes() else {
+        return Ok(Fit::Quota);
     };
     if call.reader().projected_in_use() + cost < quota || counted_bytes(call) + cost < quota {
-        return Ok(());
+        return Ok(Fit::Quota);
+    }
+    if call.reserve.has_room() {
+        // Under another member's alarm, this one raises none. Each clears its own, so they could otherwise
+        // keep each other's alive.
+        let has_alarm = call.reader().alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
+        return if has_alarm { Err(ClientError::NoSpace) } else { Ok(Fit::Reserve) };
     }
     if !call.node.is_replica() {
         raise_alarm(call, "database quota exceeded").await;
@@ -110,11 +125,12 @@ struct Easing {
 }
 
 impl Easing {
-    /// Takes note of a look at a database that stands under an alarm; true: it may go.
-    fn look(&mut self, is_from_quota: bool, in_use: u64, quota: u64) -> bool {
+    /// Takes note of a look at a database that stands under an alarm; true: it may go. `has_reserve`
+    /// says that there is enough room above the quota.
+    fn look(&mut self, is_from_quota: bool, in_use: u64, quota: u64, has_reserve: bool) -> bool {
         let has_room = u128::from(in_use) * 100 < u128::from(quota) * u128::from(QUOTA_ROOM_PERCENT);
         self.used_up |= is_from_quota || !has_room;
-        self.looks = if has_room { self.looks + 1 } else { 0 };
+        self.looks = if has_room || has_reserve { self.looks + 1 } else { 0 };
         self.used_up && self.looks >= LOOKS
     }
 }
@@ -156,8 +172,8 @@ fn unrecorded_alarms(call: &Call) -> Option<BTreeSet<u64>> {
 /// raised once there is room, for as long as it is run.
 pub(crate) async fn watch(member: Arc<Member>) {
     let call = Call::anonymous(member);
-    call.node.set_quota(call.quota_bytes());
-    tokio::join!(biased; watch_disks(&call), clear_alarms(&call));
+    call.node.set_quota(call.limits.quota_bytes());
+    tokio::join!(biased; watch_disks(&call), clear_alarms(&call), reserve::watch(&call));
 }
 
 async fn watch_disks(call: &Call) {
@@ -215,14 +231,15 @@ async fn judge(call: &Call, member: u64, easing: &mut Easing) {
     let reader = call.reader();
     let is_recorded = reader.quota_alarms().contains(&member);
     let has_refused = member == call.node.id() && call.quota_used_up.load(Ordering::Relaxed);
-    let (in_use_bytes, quota) = (counted_bytes(call), call.quota_bytes());
+    let (in_use_bytes, quota) = (counted_bytes(call), call.limits.quota_bytes());
     let is_from_quota = is_recorded || has_refused;
     if call.node.space_decision().disks_are_full {
         easing.looks = 0;
-    } else if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX)) {
+    } else if easing.look(is_from_quota, in_use_bytes, quota.unwrap_or(u64::MAX), call.reserve.is_half_free())
+    {
         tracing::info!(
             in_use_bytes,
-            quota_bytes = call.quota_flag_or_default(),
+            quota_bytes = call.limits.quota_flag_or_default(),
             "member-id" = format_args!("{member:x}"),
             "database size is below the quota, clearing alarm"
         );
@@ -237,7 +254,7 @@ async fn raise_alarm(call: &Call, cause: &str) {
     call.quota_used_up.store(true, Ordering::Relaxed);
     let member = call.node.id();
     if !call.reader().alarms().contains(&(member, AlarmKind::NoSpace)) {
-        tracing::warn!(quota_bytes = call.quota_bytes(), "{cause}, raising alarm");
+        tracing::warn!(quota_bytes = call.limits.quota_bytes(), "{cause}, raising alarm");
         propose(call, Command::QuotaExceeded { member }).await;
     }
 }
@@ -286,15 +303,15 @@ mod tests {
     #[test]
     fn alarm_goes_after_two_looks_in_a_row_at_a_database_with_room() {
         let mut easing = Easing::default();
-        let looks = [100, 90, 89, 90, 10, 89].map(|in_use| easing.look(false, in_use, 100));
+        let looks = [100, 90, 89, 90, 10, 89].map(|in_use| easing.look(false, in_use, 100, false));
         assert_eq!(looks, [false, false, false, false, false, true]);
     }
 
     #[test]
     fn alarm_that_no_quota_raised_stays() {
         let mut easing = Easing::default();
-        assert!((0..10).all(|_| !easing.look(false, 10, 100)));
+        assert!((0..10).all(|_| !easing.look(false, 10, 100, false)));
         // The same one, if this member's quota had refused something.
-        assert!(easing.look(true, 10, 100));
+        assert!(easing.look(true, 10, 100, false));
     }
 }

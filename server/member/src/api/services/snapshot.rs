@@ -44,7 +44,7 @@ pub(crate) async fn snapshot(
     let slot = call.snapshots.clone().acquire_owned();
     let slot = call.waiter().wait_for(slot).await?;
     let slot = slot.expect("the semaphore is never closed");
-    let reservation = call.reserve(STREAM_BYTES).await?;
+    let reservation = call.reserve_memory(STREAM_BYTES).await?;
     let activity = call.activity.clone();
     let started = async move {
         let freshness = match Freshness::wait(&call.node).await {

@@ -64,7 +64,7 @@ pub(super) fn check_files(member: &Member) -> Result<(), ClientError> {
 
 /// Logs the present warnings whose kinds are not in `logged`, and leaves the present kinds there.
 pub(super) fn log_new_warnings(member: &Member, logged: &mut Vec<ProblemKind>) {
-    let warnings = warnings(member.node.volumes(), member.quota_bytes());
+    let warnings = warnings(member.node.volumes(), member.limits.quota_bytes());
     for Warning { kind, symptom } in warnings.iter().filter(|warning| !logged.contains(&warning.kind)) {
         let remedy = kind.remedy();
         tracing::warn!(symptom, remedy, "a volume may run out of space");

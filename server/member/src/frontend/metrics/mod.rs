@@ -41,6 +41,7 @@ use crate::api::services::failover::Failover;
 use crate::api::services::metrics::RequestMeters;
 use crate::api::services::near_quota::NearQuotaCompactions;
 use crate::api::services::prefix_quota::PrefixQuotas;
+use crate::api::services::reserve::Reserve;
 use crate::backup::schedule::BackupMetrics;
 use crate::lease::LeaseKeeper;
 use crate::rpc::fairness::Fairness;
@@ -90,6 +91,7 @@ pub(crate) struct Services {
     pub failover: Arc<Failover>,
     pub backups: Arc<BackupMetrics>,
     pub archive: Arc<ArchiveMetrics>,
+    pub reserve: Arc<Reserve>,
     pub near_quota: Arc<NearQuotaCompactions>,
     pub prefix_quotas: Option<Arc<PrefixQuotas>>,
     pub reader: StoreReader,
@@ -108,6 +110,7 @@ impl Services {
         backup::write(text, &self.backups);
         archive::write(text, &self.archive);
         quotas::write(text, &self.near_quota, self.prefix_quotas.as_deref(), &self.reader);
+        quotas::write_runaways(text, &self.reserve.runaways(self.prefix_quotas.as_deref()));
     }
 }
 

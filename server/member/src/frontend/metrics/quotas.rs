@@ -1,10 +1,14 @@
-//! Metrics of `--compact-near-quota` and `--quota-prefix-bytes`.
+//! Metrics of `--compact-near-quota`, `--quota-prefix-bytes` and the reserve above the quota.
 
+use std::collections::BTreeSet;
+
+use kelson_shared::base::key_text::bounded;
 use kelson_shared::base::metrics_text::Text;
 use kelson_storage::store::StoreReader;
 
 use crate::api::services::near_quota::NearQuotaCompactions;
 use crate::api::services::prefix_quota::{PrefixQuotas, PrefixUsage};
+use crate::api::services::reserve::Runaway;
 
 /// Writes the metrics. `/metrics` needs no credentials, so a rule is labeled with its number and never with a
 /// key.
@@ -37,5 +41,21 @@ pub(super) fn write(
     );
     for rule in rules {
         family.sample(&[("rule", &number(rule))], quotas.map_or(0, |quotas| quotas.refusals(rule)));
+    }
+}
+
+/// Writes one series for each runaway. Its label names a type of Kubernetes objects, and never another
+/// program's keys.
+pub(super) fn write_runaways(text: &mut Text, runaways: &[Runaway]) {
+    let mut family = text.gauges(
+        "kelson_runaway_resource",
+        "Kubernetes resources that fill the quota, and whose writes are therefore refused or slowed.",
+    );
+    let series = runaways.iter().map(|runaway| {
+        let resource = if runaway.is_kubernetes { bounded(&runaway.resource) } else { "other".to_owned() };
+        (resource, if runaway.is_refused { "refused" } else { "slowed" })
+    });
+    for (resource, writes) in series.collect::<BTreeSet<_>>() {
+        family.sample(&[("resource", resource.as_str()), ("writes", writes)], 1);
     }
 }

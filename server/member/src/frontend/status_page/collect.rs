@@ -27,7 +27,7 @@ use super::breakdown::breakdown;
 use super::history::History;
 use super::{problems, quorum, restart, samples};
 use crate::api::activity::SlowRequest;
-use crate::api::services::{Member, downgrade};
+use crate::api::services::{Member, downgrade, near_quota, reserve};
 use crate::rpc::fairness::ClientLoad;
 use crate::watch::SlowWatcher;
 
@@ -37,8 +37,6 @@ const KEY_ROWS_MAX: usize = 30;
 const SAMPLED_ROWS_MAX: usize = 10;
 /// Most prefixes with a limit in a report.
 const PREFIX_QUOTAS_MAX: usize = 20;
-/// Keys that show that kube-apiserver uses the store. It writes the first at its first compaction.
-const KUBERNETES_KEYS: [&[u8]; 2] = [b"compact_rev_key", b"/registry/namespaces/kube-system"];
 
 /// What a report tells of the member's configuration.
 pub(super) struct Settings {
@@ -48,7 +46,6 @@ pub(super) struct Settings {
     unsafe_no_fsync: bool,
     is_throwaway: bool,
     max_learners: u64,
-    compacts_near_quota: bool,
     flawed_rules: Vec<report::FlawedRule>,
 }
 
@@ -62,7 +59,6 @@ impl Settings {
             unsafe_no_fsync: config.unsafe_no_fsync,
             is_throwaway: config.is_throwaway,
             max_learners: config.membership.max_learners,
-            compacts_near_quota: config.quotas.compacts_near_quota,
             flawed_rules: config.quotas.flawed_rules.iter().map(flawed).collect(),
         }
     }
@@ -125,8 +121,9 @@ pub(super) async fn report(
         alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
         database: report::Database {
             in_use_bytes: size.in_use,
+            live_bytes: Some(*reader.live_in_use().end()),
             allocated_bytes: size.allocated,
-            quota_bytes: context.quota_bytes(),
+            quota_bytes: context.limits.quota_bytes(),
             disk_bytes: storage.disk_bytes,
             encryption_key: storage.key.map(|key| key.to_string()),
             is_converting: storage.is_converting,
@@ -339,10 +336,18 @@ fn quotas(context: &Member, settings: &Settings) -> report::Quotas {
         limit_bytes: usage.limit_bytes,
         is_full: usage.is_full,
     });
+    let runaways = context.reserve.runaways(by_prefix.map(AsRef::as_ref));
+    let runaways = runaways.into_iter().map(|runaway| report::Runaway {
+        resource: Some(readable(&bounded(&runaway.resource))),
+        namespace: runaway.namespace.map(|namespace| readable(&bounded(&namespace))),
+        bytes: runaway.bytes,
+        is_refused: runaway.is_refused,
+    });
     report::Quotas {
-        compacts_near_quota: settings.compacts_near_quota,
+        runaways: runaways.collect(),
+        compacts_near_quota: near_quota::is_on(context),
         compaction_age_seconds: context.near_quota.age().map(|age| age.as_secs()),
-        is_used_by_kubernetes: KUBERNETES_KEYS.iter().any(|key| reader.value_bytes(key).is_some()),
+        is_used_by_kubernetes: reserve::has_kubernetes_data(reader),
         prefix_rules: Some(by_prefix.map(|quotas| quotas.rules.to_string()).unwrap_or_default()),
         prefixes: prefixes.collect(),
         flawed_rules: settings.flawed_rules.clone(),

@@ -7,10 +7,11 @@ use kelson_raft::space::QUOTA_ROOM_PERCENT;
 use kelson_shared::base::dial_cause::Cause;
 use kelson_shared::status::problem::{NearExpiry, expiry, frequent_elections};
 use kelson_shared::status::problem_kind::{
-    ARCHIVE_SECONDS, BACKUP_INTERVALS, DISK_ALARM_REMEDY, IMMUTABLE_ARCHIVE_REMEDY, LAG_ENTRIES,
-    NEAR_QUOTA_MINUTES, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY, QUOTA_PERCENT, SLOW_FSYNC_MS,
+    ARCHIVE_SECONDS, BACKUP_INTERVALS, DISK_ALARM_REMEDY, FULL_QUOTA_REMEDY, HISTORY_REMEDY,
+    IMMUTABLE_ARCHIVE_REMEDY, LAG_ENTRIES, NEAR_QUOTA_MINUTES, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY,
+    QUOTA_PERCENT, SLOW_FSYNC_MS,
 };
-use kelson_shared::status::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, Report};
+use kelson_shared::status::report::{Alarm, FlawedRule, Member, PrefixQuota, Problem, Report, Runaway};
 use kelson_shared::status::units::{bytes, micros, percent, seconds};
 use kelson_storage::disk::DiskSpace;
 
@@ -37,6 +38,7 @@ pub(super) fn find(report: &Report, has_leader: bool) -> Vec<Problem> {
     problems.extend(one_way_links(report));
     problems.extend(frequent_elections(report));
     problems.extend(own_certificates(report));
+    problems.extend(report.quotas.runaways.iter().map(runaway));
     problems.extend(quota(report));
     problems.extend(compaction_near_quota(report));
     problems.extend(report.quotas.prefixes.iter().filter_map(prefix_quota));
@@ -79,7 +81,7 @@ pub(super) fn sort(problems: &mut [Problem]) {
 /// Adds what is wrong with the volumes and the files of this member to the problems of its `report`.
 pub(super) fn add_local(context: &services::Member, report: &mut Report) {
     let member_id = Some(report.member_id.as_str());
-    let found = volumes::warnings(context.node.volumes(), context.quota_bytes()).into_iter();
+    let found = volumes::warnings(context.node.volumes(), context.limits.quota_bytes()).into_iter();
     (report.problems).extend(found.map(|problem| Problem::new(problem.kind, member_id, problem.symptom)));
     if let Some(path) = context.node.missing_file() {
         // The stall is only a consequence.
@@ -113,16 +115,30 @@ fn alarm(report: &Report, alarm: &Alarm) -> Problem {
         "NOSPACE" if has_full_disk && !fills_quota => {
             about("puts are refused, and a disk is full.").with_remedy(DISK_ALARM_REMEDY)
         }
-        "NOSPACE" => {
-            about(&format!("puts are refused.{}", largest_prefix(report))).with_remedy(QUOTA_ALARM_REMEDY)
-        }
+        "NOSPACE" => match history(report, QUOTA_ROOM_PERCENT) {
+            Some(history) => about(&format!("puts are refused.{history}")).with_remedy(HISTORY_REMEDY),
+            None => {
+                about(&format!("puts are refused.{}", largest_prefix(report))).with_remedy(QUOTA_ALARM_REMEDY)
+            }
+        },
         _ => return about("requests are refused until it is disarmed."),
     };
     Problem { link: Some(NOSPACE_LINK.to_owned()), ..problem }
 }
 
-/// Returns a space and a sentence about what fills the database, or nothing if key names are hidden. If the
-/// prefix has a small share, history takes the rest.
+/// Returns a space and a sentence about the history, if compacting it is enough to bring the database below
+/// `quota_percent` of its quota.
+fn history(report: &Report, quota_percent: u64) -> Option<String> {
+    let database = &report.database;
+    let limit = u128::from(database.quota_bytes?) * u128::from(quota_percent) / 100;
+    let live = database.live_bytes?;
+    (u128::from(live) < limit && u128::from(database.in_use_bytes) >= limit).then(|| {
+        let history = bytes(database.in_use_bytes - live);
+        format!(" History takes {history} of the {} in use.", bytes(database.in_use_bytes))
+    })
+}
+
+/// Returns a space and a sentence about the largest prefix, or nothing if key names are hidden.
 fn largest_prefix(report: &Report) -> String {
     let database = &report.database;
     let Some(largest) = &database.largest_prefix else {
@@ -254,11 +270,44 @@ fn own_certificates(report: &Report) -> impl Iterator<Item = Problem> {
     })
 }
 
+/// Blames no member, so that the doctor reports each resource only once.
+fn runaway(runaway: &Runaway) -> Problem {
+    let subject = match &runaway.resource {
+        Some(resource) => format!("The resource {resource}"),
+        None => "A Kubernetes resource".to_owned(),
+    };
+    let text = if runaway.is_refused {
+        let namespace = runaway.namespace.as_ref().map(|name| format!(", mostly in the namespace {name}"));
+        format!(
+            "{subject} has grown to {}{}, and fills the quota. Its new objects are refused, and other resources can still be written.",
+            bytes(runaway.bytes),
+            namespace.unwrap_or_default()
+        )
+    } else {
+        format!("{subject} is rewritten so fast that its history fills the quota, so its updates are slowed.")
+    };
+    let problem = Problem::new(ProblemKind::Runaway, None, text).critical_if(runaway.is_refused);
+    Problem { subject: Some(subject), ..problem }
+}
+
 fn quota(report: &Report) -> Option<Problem> {
-    let in_use = u128::from(report.database.in_use_bytes);
-    let percent = (in_use * 100).checked_div(report.database.quota_bytes?.into())?;
-    let text = format!("The database uses {percent}% of its quota.{}", largest_prefix(report));
-    (percent >= QUOTA_PERCENT.into()).then(|| Problem::new(ProblemKind::Quota, Some(&report.member_id), text))
+    let database = &report.database;
+    let percent = (u128::from(database.in_use_bytes) * 100).checked_div(database.quota_bytes?.into())?;
+    // A runaway is the more exact description, and the largest prefix may be another one.
+    if percent < QUOTA_PERCENT.into() || !report.quotas.runaways.is_empty() {
+        return None;
+    }
+    let problem = |cause: String| {
+        let text = format!("The database uses {percent}% of its quota.{cause}");
+        Problem::new(ProblemKind::Quota, Some(&report.member_id), text)
+    };
+    // Under an alarm, that is the fault.
+    let is_full = database.live_bytes >= database.quota_bytes && report.alarms.is_empty();
+    Some(match history(report, QUOTA_PERCENT) {
+        Some(history) => problem(history).with_remedy(HISTORY_REMEDY),
+        None if is_full => problem(largest_prefix(report)).with_remedy(FULL_QUOTA_REMEDY).critical_if(true),
+        None => problem(largest_prefix(report)),
+    })
 }
 
 fn compaction_near_quota(report: &Report) -> Option<Problem> {
@@ -459,6 +508,27 @@ mod tests {
         }
         report.hide_keys();
         assert!(!alarm(&report, &raised).text.contains("/events/"));
+    }
+
+    #[test]
+    fn a_database_full_of_history_is_only_told_to_compact() {
+        let mut report = Report::default();
+        report.database.largest_prefix = Some(Row { name: "/innocent/".to_owned(), ..Row::default() });
+        (report.database.in_use_bytes, report.database.quota_bytes) = (100, Some(100));
+        report.alarms.push(Alarm { member_id: "a1".to_owned(), alarm: "NOSPACE".to_owned() });
+        for (live_bytes, is_history) in [(5, true), (95, false)] {
+            report.database.live_bytes = Some(live_bytes);
+            let problems = find(&report, true);
+            assert_eq!(problems.len(), 2);
+            for Problem { text, .. } in problems {
+                assert_eq!(text.contains("History takes 95 B"), is_history, "{text}");
+                assert_eq!(
+                    text.contains("/innocent/") || text.contains("Delete the keys"),
+                    !is_history,
+                    "{text}"
+                );
+            }
+        }
     }
 
     #[test]

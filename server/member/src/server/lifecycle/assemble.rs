@@ -54,6 +54,7 @@ impl Server {
             failover: member.failover.clone(),
             backups: member.backups.clone(),
             archive: member.archive.clone(),
+            reserve: member.reserve.clone(),
             near_quota: member.near_quota.clone(),
             prefix_quotas: member.prefix_quotas.get().cloned(),
             reader: node.reader().clone(),
@@ -135,6 +136,7 @@ fn services(
             .cluster
             .quota_backend_bytes
             .map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+        compacts_near_quota: config.quotas.compacts_near_quota,
         warning_unary_request_duration: config.warning_unary_request_duration,
     };
     Member::new(node.clone(), watch_hub, leases, limits, rand::random(), authenticator)

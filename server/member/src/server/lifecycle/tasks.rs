@@ -26,9 +26,7 @@ impl Server {
     /// Starts the tasks that look after this member's quota, token keys, backups and archive.
     pub(super) fn start_member_tasks(&mut self, config: &Config, member: &Arc<Member>, withheld: Withheld) {
         self.spawn_until_drained(quota::watch(member.clone()));
-        if config.quotas.compacts_near_quota {
-            self.spawn_until_drained(near_quota::run(member.clone()));
-        }
+        self.spawn_until_drained(near_quota::run(member.clone()));
         self.spawn_until_drained(auth::maintain_tokens(member.clone()));
         let (metrics, faults) = (member.backups.clone(), member.faults.clone());
         let is_plaintext = plaintext_backups::is_unintended(config);

@@ -112,6 +112,14 @@ impl PrefixRules {
         (0..self.0.len()).filter_map(move |rule| self.limit_of(rule, key))
     }
 
+    /// Whether a rule says that `key` has no limit.
+    pub fn exempts(&self, key: &[u8]) -> bool {
+        self.0.iter().filter(|rule| rule.limit_bytes.is_none() && key.starts_with(&rule.prefix)).any(|rule| {
+            let (child, _) = child_of(rule.prefix.len(), key);
+            rule.below_child.as_ref().is_none_or(|below| key[child.len()..].starts_with(below))
+        })
+    }
+
     /// Returns the limit that the rule at position `rule` sets for `key`, if it sets one.
     pub fn limit_of<'key>(&self, rule: usize, key: &'key [u8]) -> Option<Limit<'key>> {
         let limit = self.limit_without_exemptions(rule, key)?;

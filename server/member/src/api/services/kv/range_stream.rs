@@ -73,7 +73,7 @@ pub(crate) async fn range_stream(
     let sort_entries = if query.is_sorted() { SORT_ENTRIES_MIN } else { 0 };
     let limits = SortLimits::new(sort_entries, call.budget.scratch_bytes());
     let needed = memory_bytes(&size, reduced_bytes);
-    let mut reservation = call.reserve(needed + sort_entries * SortLimits::ENTRY_BYTES).await?;
+    let mut reservation = call.reserve_memory(needed + sort_entries * SortLimits::ENTRY_BYTES).await?;
     let is_full_size = reservation.try_add_spare(memory_bytes(&size, full_bytes) - needed);
     let chunks = Chunks {
         call,

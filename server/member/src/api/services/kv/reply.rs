@@ -50,6 +50,6 @@ pub(super) async fn stream_read<M: Outline>(
     reads: Vec<(usize, RangeQuery)>,
 ) -> Result<Reply<M>, ClientError> {
     let plan = Plan::new(call, outline, reads).await?;
-    let mut reservation = call.reserve(plan.memory_bytes()).await?;
+    let mut reservation = call.reserve_memory(plan.memory_bytes()).await?;
     Ok(Reply::Streamed(plan.start(call, &mut reservation), reservation))
 }

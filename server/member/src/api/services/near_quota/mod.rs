@@ -4,6 +4,10 @@
 //! kube-apiserver writes a key before each of its compactions. The NOSPACE alarm refuses that write, so
 //! without this task a database that is full of history would stay read-only until an operator compacts it.
 //! [`kelson_raft::space`] decides whether to compact, `schedule.rs` decides how far, and this file acts.
+//!
+//! If the flag is not given, it is on once kube-apiserver has compacted the store, because that history would
+//! be gone within minutes anyway. Before that, or if kube-apiserver's compaction is off, its history is
+//! discarded only in the [`reserve`] above the quota, where etcd would refuse all puts.
 
 mod schedule;
 
@@ -19,10 +23,13 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::schedule::{Database, Schedule};
-use super::Member;
+use super::{Member, reserve};
 
 /// How often a member checks whether history must go.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The same while the database's history fills the reserve, where writes can be waiting.
+const LOOK_URGENTLY_EVERY: Duration = Duration::from_millis(100);
 
 /// Time after a deletion in which the voters free its pages and report that. Until then their disks look as
 /// full as before.
@@ -47,18 +54,38 @@ impl NearQuotaCompactions {
     }
 }
 
+/// Whether `--compact-near-quota` is given, or on by default.
+pub(crate) fn is_on(member: &Member) -> bool {
+    member.limits.compacts_near_quota.unwrap_or_else(|| reserve::has_kubernetes_data(member.reader()))
+}
+
 /// Keeps the database within its quota and its disks as far as discarding history can, for as long as it is
 /// run.
 pub(crate) async fn run(member: Arc<Member>) {
-    let (mut schedule, mut last_deletion) = (Schedule::default(), Instant::now());
+    if member.limits.compacts_near_quota == Some(false) {
+        return;
+    }
+    let mut schedule = Schedule::default();
+    let mut last_deletion = Instant::now();
+    let first_revision = member.reader().revision();
     loop {
         // Before the decision, so that a deletion which ends between the two cannot look as if it had freed
         // nothing.
-        let (database, now) = (measure(member.reader()), Instant::now());
+        let mut database = measure(member.reader());
+        let now = Instant::now();
         let decision = member.node.space_decision();
+        database.delays_writes = decision.history_delays_writes;
         schedule.sample(database.revision, now);
-        let is_needed = decision.history_fills_quota
+        let is_near = decision.history_fills_quota
             || (decision.history_fills_disks && now - last_deletion >= REPORT_DELAY);
+        let is_wanted = member
+            .limits
+            .compacts_near_quota
+            .unwrap_or_else(|| reserve::is_compacted_by_kubernetes(member.reader()));
+        // A copy that is only read keeps its history, however small its quota is.
+        let is_written = database.revision > first_revision;
+        let is_needed =
+            (is_near && is_wanted) || (decision.history_fills_reserve && (is_wanted || is_written));
         if is_needed
             && let Some(revision) = schedule.due(&database, now)
             && may_compact(&member)
@@ -70,7 +97,7 @@ pub(crate) async fn run(member: Arc<Member>) {
             }
             last_deletion = Instant::now();
         } else {
-            sleep(LOOK_EVERY).await;
+            sleep(if decision.history_fills_reserve { LOOK_URGENTLY_EVERY } else { LOOK_EVERY }).await;
         }
     }
 }
@@ -81,6 +108,7 @@ fn measure(reader: &StoreReader) -> Database {
         is_deleting: compacted.is_some_and(|revision| !reader.compaction_finished(revision)),
         revision: reader.revision(),
         compacted: compacted.unwrap_or(0),
+        delays_writes: false,
     }
 }
 
@@ -97,7 +125,7 @@ async fn compact(member: &Member, decision: ClusterDecision, revision: u64) -> b
     let command = Command::Compact { revision: revision.cast_signed() };
     let error = match member.node.propose(command).await.map(|outcome| outcome.result) {
         Ok(Ok(_)) => {
-            let cause = if decision.history_fills_quota {
+            let cause = if decision.history_fills_quota || decision.history_fills_reserve {
                 "the database is near its quota"
             } else {
                 "a quorum is short of disk space"
@@ -107,7 +135,7 @@ async fn compact(member: &Member, decision: ClusterDecision, revision: u64) -> b
                 current_revision = reader.revision(),
                 in_use_bytes,
                 live_bytes = reader.live_in_use().start(),
-                quota_bytes = member.quota_bytes(),
+                quota_bytes = member.limits.quota_bytes(),
                 "compacted history because {cause}"
             );
             let compactions = &member.near_quota;

@@ -7,9 +7,12 @@ use std::time::Duration;
 use kelson_storage::mutant;
 use tokio::time::Instant;
 
-/// Age up to which history is always kept, so that watchers and paginated lists that keep up are not
+/// Age up to which history is kept, so that watchers and paginated lists that keep up are not
 /// affected.
 const KEPT_FOR: Duration = Duration::from_secs(10);
+/// The same while writes wait for a compaction. A watcher or a list that this cuts off starts again, which
+/// does less harm than a stop of the writes.
+const KEPT_AT_LEAST: Duration = Duration::from_secs(1);
 /// Least time between two samples of the revision. It bounds their number.
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 
@@ -22,6 +25,8 @@ pub(super) struct Database {
     /// Whether that compaction has yet to delete rows. Until it has, the database's size says nothing about
     /// the need for another.
     pub is_deleting: bool,
+    /// Whether writes can be waiting for a compaction, in the reserve above the quota.
+    pub delays_writes: bool,
 }
 
 /// The revisions of the last seconds. Every member samples them, so that a new leader can continue
@@ -53,6 +58,10 @@ impl Schedule {
         if must_wait {
             return None;
         }
+        if database.delays_writes {
+            let &(_, target) = self.samples.iter().rfind(|(at, _)| now - *at >= KEPT_AT_LEAST)?;
+            return (target > database.compacted).then_some(target);
+        }
         let &(_, old_enough) = self.samples.front().filter(|(at, _)| now - *at >= KEPT_FOR)?;
         let halfway = (database.compacted + database.revision).div_ceil(2);
         // Mutant: the newest history is discarded too.
@@ -66,7 +75,7 @@ mod tests {
     use super::*;
 
     fn database() -> Database {
-        Database { revision: 1000, compacted: 0, is_deleting: false }
+        Database { revision: 1000, compacted: 0, is_deleting: false, delays_writes: false }
     }
 
     /// Returns the target for a database that has not been written for a while.
@@ -86,6 +95,17 @@ mod tests {
             steps.push(revision);
         }
         assert_eq!(steps, [500, 750, 875, 938, 969, 985, 993, 997, 999, 1000]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn while_writes_wait_only_the_last_second_is_kept() {
+        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        for step in 0..5 {
+            schedule.sample(step.into(), start + SAMPLE_EVERY * step);
+        }
+        let now = start + SAMPLE_EVERY * 4;
+        assert_eq!(schedule.due(&database(), now), None);
+        assert_eq!(schedule.due(&Database { delays_writes: true, ..database() }, now), Some(2));
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use kelson_storage::store::StoreReader;
 
 /// Bytes by which an update may grow a value in a full prefix. Kubernetes deletes an object that has a
 /// finalizer by first making it larger, so a strict limit would block the cleanup.
-const UPDATE_GROWTH_BYTES_MAX: u64 = 4 * 1024;
+pub(crate) const UPDATE_GROWTH_BYTES_MAX: u64 = 4 * 1024;
 /// Bytes of a new record besides its key and value, as estimated: field headers, two revisions and a version.
 const RECORD_OVERHEAD_BYTES: u64 = 16;
 
@@ -81,19 +81,22 @@ pub(super) fn exceeded<'request>(
     refusing.next().map(|(limit, growth)| (limit, growth.bytes))
 }
 
-/// Returns what `put` adds, if its key has a value of `old_bytes`. A smaller value gives no credit.
-fn growth_of(put: &Put, old_bytes: Option<u64>) -> Growth {
+/// Returns the bytes that `put` adds, if its key has a value of `old_bytes`. A smaller value gives no credit.
+pub(crate) fn added_bytes(put: &Put, old_bytes: Option<u64>) -> u64 {
     let new_bytes = put.value.len() as u64;
     match old_bytes {
         // Such a put fails by itself if the key does not exist.
-        _ if put.ignore_value => Growth::default(),
-        None => Growth { bytes: put.key.len() as u64 + new_bytes + RECORD_OVERHEAD_BYTES, must_fit: true },
-        Some(old_bytes) => {
-            let bytes = new_bytes.saturating_sub(old_bytes);
-            // Mutant: a full prefix refuses every update.
-            Growth { bytes, must_fit: bytes > UPDATE_GROWTH_BYTES_MAX || mutant!("quota-refuses-updates") }
-        }
+        _ if put.ignore_value => 0,
+        None => put.key.len() as u64 + new_bytes + RECORD_OVERHEAD_BYTES,
+        Some(old_bytes) => new_bytes.saturating_sub(old_bytes),
     }
+}
+
+fn growth_of(put: &Put, old_bytes: Option<u64>) -> Growth {
+    let bytes = added_bytes(put, old_bytes);
+    // Mutant: a full prefix refuses every update.
+    let is_update = old_bytes.is_some() && !mutant!("quota-refuses-updates");
+    Growth { bytes, must_fit: !put.ignore_value && (!is_update || bytes > UPDATE_GROWTH_BYTES_MAX) }
 }
 
 /// Looks up the length of a key's value.

@@ -13,6 +13,7 @@ use kelson_storage::command::Command;
 use kelson_storage::mutant;
 
 use self::decision::exceeded;
+pub(super) use self::decision::{UPDATE_GROWTH_BYTES_MAX, added_bytes};
 pub(crate) use self::usage::{PrefixQuotas, PrefixUsage};
 use super::Call;
 
