@@ -48,7 +48,7 @@ def create_report(api: Api, number: int, padding_bytes: int = 50_000) -> None:
 
 def grow_report(api: Api, number: int) -> None:
     """Creates reports for 90% of the quota, and then adds 3.5 kB at a time."""
-    step, report = divmod(number, 760)
+    step, report = divmod(number, QUOTA_BYTES * 9 // 10 // 60_000)
     if step:
         api.request("PATCH", f"{REPORTS}/o{report}", {"spec": "x" * 3500 * step})
     else:
@@ -175,7 +175,7 @@ def run_away(cluster, runaway):
     controllers, end = cluster.controllers(), time.monotonic() + SECONDS
     with Load(cluster.ordinary_work, 1).running() as others, Load(lambda number: runaway.write(api, number), WORKERS).running() as load:
         # Rewrites have then written twice the quota.
-        eventually("a full quota", lambda: load.failures or (runaway.only_rewrites and load.successes > 110), 900)
+        eventually("a full quota", lambda: load.failures or (runaway.only_rewrites and load.successes * 900_000 > 2 * QUOTA_BYTES), 900)
         lease, rounds = cluster.node_lease(), others.successes
         eventually("two rounds of ordinary work", lambda: others.failures or others.successes >= rounds + 2)
         time.sleep(max(end - time.monotonic(), 15))
