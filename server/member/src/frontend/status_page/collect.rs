@@ -27,7 +27,7 @@ use super::breakdown::{Weight, breakdown};
 use super::history::History;
 use super::{problems, quorum, restart, samples};
 use crate::api::activity::SlowRequest;
-use crate::api::services::{ServiceContext, downgrade};
+use crate::api::services::{Member, downgrade, near_quota, reserve};
 use crate::rpc::fairness::ClientLoad;
 use crate::watch::SlowWatcher;
 
@@ -37,8 +37,6 @@ const KEY_ROWS_MAX: usize = 30;
 const SAMPLED_ROWS_MAX: usize = 10;
 /// Most prefixes with a limit in a report.
 const PREFIX_QUOTAS_MAX: usize = 20;
-/// Keys that show that kube-apiserver uses the store. It writes the first at its first compaction.
-const KUBERNETES_KEYS: [&[u8]; 2] = [b"compact_rev_key", b"/registry/namespaces/kube-system"];
 
 /// What a report tells of the member's configuration.
 pub(super) struct Settings {
@@ -48,7 +46,6 @@ pub(super) struct Settings {
     unsafe_no_fsync: bool,
     is_throwaway: bool,
     max_learners: u64,
-    compacts_near_quota: bool,
     flawed_rules: Vec<report::FlawedRule>,
 }
 
@@ -62,7 +59,6 @@ impl Settings {
             unsafe_no_fsync: config.unsafe_no_fsync,
             is_throwaway: config.is_throwaway,
             max_learners: config.membership.max_learners,
-            compacts_near_quota: config.quotas.compacts_near_quota,
             flawed_rules: config.quotas.flawed_rules.iter().map(flawed).collect(),
         }
     }
@@ -71,7 +67,7 @@ impl Settings {
 /// Returns the report, with the keys, the writes and the reads below `prefix`. Without `shows_keys`, it names
 /// no key.
 pub(super) async fn report(
-    context: &ServiceContext,
+    context: &Member,
     history: &History,
     certificates: &Certificates,
     settings: &Settings,
@@ -91,7 +87,7 @@ pub(super) async fn report(
         _ => keys_below(&[]).rows.into_iter().next(),
     };
     let peers = context.node.peer_view();
-    let slow = context.shared.activity.slow_requests();
+    let slow = context.activity.slow_requests();
     let (members, member_id) = (members(context, &status, &peers), format!("{:x}", status.id));
     let own = members.iter().find(|member| member.id == member_id);
     let mut report = Report {
@@ -125,8 +121,9 @@ pub(super) async fn report(
         alarms: reader.alarms().into_iter().take(MEMBERS_MAX).map(alarm).collect(),
         database: report::Database {
             in_use_bytes: size.in_use,
+            live_bytes: Some(*reader.live_in_use().end()),
             allocated_bytes: size.allocated,
-            quota_bytes: context.quota_bytes(),
+            quota_bytes: context.limits.quota_bytes(),
             disk_bytes: storage.disk_bytes,
             encryption_key: storage.key.map(|key| key.to_string()),
             is_converting: storage.is_converting,
@@ -209,7 +206,7 @@ fn listeners(config: &Config) -> Vec<report::Listener> {
     clients.chain(config.listen.peer.iter().map(|url| listener(url, true))).collect()
 }
 
-fn members(context: &ServiceContext, status: &NodeStatus, peers: &PeerView) -> Vec<report::Member> {
+fn members(context: &Member, status: &NodeStatus, peers: &PeerView) -> Vec<report::Member> {
     let node = &context.node;
     let urls = |urls: &[String]| urls.iter().take(URLS_MAX).map(bounded).collect();
     let mut members = Vec::new();
@@ -234,7 +231,7 @@ fn members(context: &ServiceContext, status: &NodeStatus, peers: &PeerView) -> V
             lag_entries: node.lag_entries(record.id),
             client_urls: urls(&record.client_urls),
             peer_urls: urls(&record.peer_urls),
-            clock_offset_ms: context.shared.authenticator.time_exchange.offset_ms(record.id),
+            clock_offset_ms: context.authenticator.time_exchange.offset_ms(record.id),
             ..report::Member::default()
         };
         if view.is_self {
@@ -339,8 +336,8 @@ fn alarm((member, kind): (u64, AlarmKind)) -> report::Alarm {
     report::Alarm { member_id: format!("{member:x}"), alarm: alarm.to_owned() }
 }
 
-fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
-    let (reader, by_prefix) = (context.reader(), context.shared.prefix_quotas.get());
+fn quotas(context: &Member, settings: &Settings) -> report::Quotas {
+    let (reader, by_prefix) = (context.reader(), context.prefix_quotas.get());
     let usage = by_prefix.map(|quotas| quotas.usage(reader)).unwrap_or_default();
     let prefixes = usage.into_iter().take(PREFIX_QUOTAS_MAX).map(|usage| report::PrefixQuota {
         rule: usage.rule + 1,
@@ -349,18 +346,26 @@ fn quotas(context: &ServiceContext, settings: &Settings) -> report::Quotas {
         limit_bytes: usage.limit_bytes,
         is_full: usage.is_full,
     });
+    let runaways = context.reserve.runaways(by_prefix.map(AsRef::as_ref));
+    let runaways = runaways.into_iter().map(|runaway| report::Runaway {
+        resource: Some(readable(&bounded(&runaway.resource))),
+        namespace: runaway.namespace.map(|namespace| readable(&bounded(&namespace))),
+        bytes: runaway.bytes,
+        is_refused: runaway.is_refused,
+    });
     report::Quotas {
-        compacts_near_quota: settings.compacts_near_quota,
-        compaction_age_seconds: context.shared.near_quota.age().map(|age| age.as_secs()),
-        is_used_by_kubernetes: KUBERNETES_KEYS.iter().any(|key| reader.value_bytes(key).is_some()),
+        runaways: runaways.collect(),
+        compacts_near_quota: near_quota::is_on(context),
+        compaction_age_seconds: context.near_quota.age().map(|age| age.as_secs()),
+        is_used_by_kubernetes: reserve::has_kubernetes_data(reader),
         prefix_rules: Some(by_prefix.map(|quotas| quotas.rules.to_string()).unwrap_or_default()),
         prefixes: prefixes.collect(),
         flawed_rules: settings.flawed_rules.clone(),
     }
 }
 
-fn backup(context: &ServiceContext) -> report::Backup {
-    let scheduled = &context.shared.backups;
+fn backup(context: &Member) -> report::Backup {
+    let scheduled = &context.backups;
     let [interval, time] = [&scheduled.interval_seconds, &scheduled.last_success]
         .map(|seconds| Some(seconds.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0));
     report::Backup {
@@ -368,7 +373,7 @@ fn backup(context: &ServiceContext) -> report::Backup {
         scheduled_time_ms: time.map(|seconds| seconds * 1000),
         is_plaintext: scheduled.is_plaintext.load(Ordering::Relaxed),
         scheduled_failures: scheduled.failures.load(Ordering::Relaxed),
-        snapshot: context.shared.activity.last_snapshot().map(|sent| report::Snapshot {
+        snapshot: context.activity.last_snapshot().map(|sent| report::Snapshot {
             time_ms: millis(sent.at),
             revision: sent.revision,
             bytes: sent.bytes,
@@ -376,8 +381,8 @@ fn backup(context: &ServiceContext) -> report::Backup {
     }
 }
 
-fn archive(context: &ServiceContext) -> Option<report::Archive> {
-    let metrics = &context.shared.archive;
+fn archive(context: &Member) -> Option<report::Archive> {
+    let metrics = &context.archive;
     Some(report::Archive {
         age_seconds: metrics.age(wall_time())?.as_secs(),
         timeline: context.reader().timeline().map(|timeline| kelson_archive::name::directory(timeline.id)),
@@ -389,8 +394,8 @@ fn archive(context: &ServiceContext) -> Option<report::Archive> {
     })
 }
 
-fn clients(context: &ServiceContext) -> Option<report::Clients> {
-    let usage = context.shared.fairness.usage();
+fn clients(context: &Member) -> Option<report::Clients> {
+    let usage = context.fairness.usage();
     let client = |client: ClientLoad| report::Client {
         number: client.number,
         user: client.name.as_deref().map(readable),
