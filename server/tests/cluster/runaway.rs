@@ -205,7 +205,7 @@ async fn without_kubernetes_or_with_the_flag_off_the_quota_raises_the_alarm_and_
         client.range(pb::RangeRequest { revision: 1, ..single("a") }).await.unwrap();
     };
     tokio::join!(
-        behaves_as_etcd(&[], &[]),
+        behaves_as_etcd(&["/registry/namespaces/default"], &[]),
         behaves_as_etcd(&["compact_rev_key"], &["--compact-near-quota=false"])
     );
 }

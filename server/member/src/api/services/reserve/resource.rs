@@ -10,8 +10,9 @@ use kelson_storage::store::StoreReader;
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 /// The default of `--etcd-prefix`.
 const DEFAULT_ROOT: &[u8] = b"/registry/";
-/// Objects that kube-apiserver creates below its root when it first starts, and that cannot be deleted.
-const ROOT_MARKERS: [&[u8]; 2] = [b"namespaces/kube-system", b"namespaces/default"];
+/// An object that kube-apiserver creates below its root when it first starts, and that cannot be deleted.
+/// `namespaces/default` would prove nothing, because other programs, such as Sensu, have that key too.
+const ROOT_MARKER: &[u8] = b"namespaces/kube-system";
 /// Most slashes in a root.
 const ROOT_SLASHES_MAX: usize = 6;
 /// Bytes of a key that are examined. They hold the longest group, plural and namespace, and a long root.
@@ -76,7 +77,7 @@ fn exists(reader: &StoreReader, key: &[u8]) -> bool {
 }
 
 fn is_root(prefix: &[u8], exists: &dyn Fn(&[u8]) -> bool) -> bool {
-    ROOT_MARKERS.iter().any(|marker| exists(&[prefix, marker].concat()))
+    exists(&[prefix, ROOT_MARKER].concat())
 }
 
 /// Returns the length of the longest prefix of `key` that is the root of a cluster.
@@ -96,8 +97,12 @@ mod tests {
 
     #[test]
     fn a_key_has_the_resource_below_the_root_of_its_own_cluster() {
-        let markers: [&[u8]; 3] =
-            [b"/a/b/namespaces/kube-system", b"/a/namespaces/default", b"/kubernetes.io/namespaces/default"];
+        let markers: [&[u8]; 4] = [
+            b"/a/b/namespaces/kube-system",
+            b"/a/namespaces/kube-system",
+            b"/kubernetes.io/namespaces/kube-system",
+            b"/sensu.io/namespaces/default",
+        ];
         for (key, expected) in [
             ("/registry/pods/shop/web", "/registry/pods/ shop/ true"),
             ("/registry/minions/node.example.com", "/registry/minions/  true"),
@@ -107,6 +112,7 @@ mod tests {
             ("/a/pods/shop/web", "/a/pods/ shop/ true"),
             ("/kubernetes.io/events/shop/e", "/kubernetes.io/events/ shop/ true"),
             ("/cilium/state/nodes/v1/n", "/cilium/state/ nodes/ false"),
+            ("/sensu.io/events/default/e", "/sensu.io/events/ default/ false"),
             ("/registry/health", ""),
             ("/registry/example.com/x", ""),
             ("compact_rev_key", ""),
