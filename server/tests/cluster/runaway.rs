@@ -174,6 +174,25 @@ async fn rewrites_in_a_loop_are_slowed_across_a_change_of_the_leader() {
 }
 
 #[tokio::test]
+async fn a_store_that_starts_with_history_beyond_the_reserve_takes_writes() {
+    // kube-apiserver does not compact this store.
+    let mut cluster = start(&["/registry/namespaces/kube-system"], &[]).await;
+    for _ in 0..120 {
+        write(&cluster.client(0), "/registry/configmaps/shop/hot", OBJECT_BYTES).await.unwrap();
+    }
+    for member in 0..MEMBERS {
+        cluster.client(member).revision().await;
+    }
+    for member in 0..MEMBERS {
+        cluster[member].stop().await;
+        cluster.set_flag(member, "quota-backend-bytes", &(QUOTA_BYTES / 2).to_string());
+    }
+    cluster.spawn_all();
+    cluster.wait_until_healthy().await;
+    assert_others_work(&cluster, "/registry/", "after").await;
+}
+
+#[tokio::test]
 async fn a_cluster_that_is_simply_full_renews_its_leases_and_is_told_to_raise_the_quota() {
     const LEASE: &str = "/registry/leases/kube-node-lease/a";
     let cluster = start(&["compact_rev_key", LEASE], &[]).await;

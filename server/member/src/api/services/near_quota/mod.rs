@@ -67,7 +67,6 @@ pub(crate) async fn run(member: Arc<Member>) {
     }
     let mut schedule = Schedule::default();
     let mut last_deletion = Instant::now();
-    let first_revision = member.reader().revision();
     loop {
         // Before the decision, so that a deletion which ends between the two cannot look as if it had freed
         // nothing.
@@ -82,8 +81,7 @@ pub(crate) async fn run(member: Arc<Member>) {
             .limits
             .compacts_near_quota
             .unwrap_or_else(|| reserve::is_compacted_by_kubernetes(member.reader()));
-        // A copy that is only read keeps its history, however small its quota is.
-        let is_written = database.revision > first_revision;
+        let is_written = member.reserve.is_written();
         let is_needed =
             (is_near && is_wanted) || (decision.history_fills_reserve && (is_wanted || is_written));
         if is_needed

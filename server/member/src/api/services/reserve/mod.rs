@@ -61,6 +61,8 @@ pub(crate) struct Reserve {
     reader: StoreReader,
     /// `None` if there is no quota, or the reserve is turned off.
     quota_bytes: Option<u64>,
+    /// The store's revision when this member started.
+    first_revision: u64,
     state: Mutex<State>,
 }
 
@@ -148,7 +150,13 @@ pub(super) async fn watch(member: &Member) {
 impl Reserve {
     /// Creates the reserve above `quota_bytes`. With `None` there is never one.
     pub(super) fn new(reader: StoreReader, quota_bytes: Option<u64>) -> Self {
-        Self { reader, quota_bytes, state: Mutex::default() }
+        Self { first_revision: reader.revision(), reader, quota_bytes, state: Mutex::default() }
+    }
+
+    /// Whether a key has changed since this member started. A copy that is only read keeps its history,
+    /// however small its quota is.
+    pub(super) fn is_written(&self) -> bool {
+        self.reader.revision() > self.first_revision
     }
 
     /// Measures the database; `None` if it has no reserve.
@@ -199,7 +207,8 @@ impl Reserve {
             // The keys that belong to no resource share one account.
             let prefix = resource.map_or(&[][..], |resource| resource.prefix);
             let history = state.recent_writes.bytes(prefix).min(sizes.history());
-            if sizes.in_use >= sizes.quota && history >= sizes.free() {
+            // The first write cannot wait for a compaction, because that may be waiting for it.
+            if sizes.in_use >= sizes.quota && history >= sizes.free() && self.is_written() {
                 let is_to_blame = resource.is_some() && history >= sizes.room() / 8;
                 return Err(Obstacle::History(if is_to_blame {
                     state.delay(prefix)
