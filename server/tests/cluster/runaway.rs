@@ -116,6 +116,20 @@ async fn a_flood_is_refused_by_every_member_across_restarts_until_its_objects_ar
 }
 
 #[tokio::test]
+async fn concurrent_creations_that_together_exceed_the_reserve_raise_no_alarm() {
+    let cluster = start(&["/registry/namespaces/kube-system"], &[]).await;
+    let client = cluster.client(0);
+    store(&client, "/registry/secrets/default/", 80).await;
+    let writers = (0..64).map(|writer| {
+        run_away(&client, move |number| (format!("{REPORTS}shop/{writer}-{number}"), 2 * OBJECT_BYTES))
+    });
+    for (_, error) in futures::future::join_all(writers).await {
+        assert!(error.contains(REPORTS), "{error}");
+    }
+    assert_others_work(&cluster, "/registry/", "during").await;
+}
+
+#[tokio::test]
 async fn two_runaways_of_one_tenant_spare_its_other_resources_and_namespaces_and_other_tenants() {
     let cluster =
         start(&["/clusters/a/namespaces/kube-system", "/clusters/b/namespaces/kube-system"], &[]).await;

@@ -25,7 +25,8 @@ use tokio::time::Instant;
 use super::admission::Admission;
 use super::kv::{self, estimate};
 use super::quota::{self, Fit};
-use super::{Call, Limits, Member, prefix_quota, reserve, volumes};
+use super::reserve::{self, Turn};
+use super::{Call, Limits, Member, prefix_quota, volumes};
 use crate::rpc::Treatment;
 use crate::rpc::fairness::CALL_COST_BYTES;
 use crate::rpc::grpc::encode::check_length;
@@ -78,9 +79,15 @@ pub(crate) async fn check_caller(
     Ok(())
 }
 
-/// Checks a request that writes keys, and converts it to a command.
-pub(super) async fn check_request(call: &Call, request: impl WriteRequest) -> Result<Command, ClientError> {
-    let fit = check_space(call, request.cost_bytes()).await?;
+/// Checks a request that writes keys, and converts it to a command. The turn must be kept until the command
+/// is applied.
+pub(super) async fn check_request(
+    call: &Call,
+    request: impl WriteRequest,
+) -> Result<(Command, Turn<'_>), ClientError> {
+    let cost_bytes = request.cost_bytes();
+    let mut turn = reserve::take_turn(call, cost_bytes).await?;
+    let fit = check_space(call, cost_bytes).await?;
     let encoded_bytes = request.encoded_len();
     // 8. The arguments must be valid: `key is not provided`, `too many operations in txn request` and others.
     let command = request.into_command(&call.limits)?;
@@ -94,9 +101,9 @@ pub(super) async fn check_request(call: &Call, request: impl WriteRequest) -> Re
     // 11. Above the quota, a Kubernetes resource must leave room for the others: `prefix quota exceeded`, or
     //     `database space exceeded` if no single resource is to blame.
     if fit == Fit::Reserve {
-        Box::pin(reserve::admit(call, &command)).await?;
+        Box::pin(reserve::admit(call, &command, &mut turn)).await?;
     }
-    Ok(command)
+    Ok((command, turn))
 }
 
 /// Checks whether there is space for a write that adds `cost_bytes`. A deletion adds none, and always passes,

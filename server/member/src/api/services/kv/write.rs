@@ -95,8 +95,9 @@ pub(super) async fn in_memory<M: WriteResponse>(
     call: &Call,
     request: impl WriteRequest,
 ) -> Result<M, ClientError> {
-    let command = check_request(call, request).await?;
+    let (command, turn) = check_request(call, request).await?;
     let (header, mut applied) = call.propose_with(command, READS).await?;
+    drop(turn);
     if let Applied::Deferred(deferred) = &applied {
         let read = read_within(call, deferred, usize::MAX).await;
         let read = read.map_err(after_apply)?;
@@ -110,9 +111,11 @@ pub(super) async fn budgeted<M: WriteResponse>(
     call: &Call,
     request: impl WriteRequest,
 ) -> Result<Reply<M>, ClientError> {
-    let command = check_request(call, request).await?;
+    let (command, turn) = check_request(call, request).await?;
     let admitted = check_response(call, &command).await?;
-    match call.propose_with(command, READS).await? {
+    let applied = call.propose_with(command, READS).await?;
+    drop(turn);
+    match applied {
         (header, Applied::Deferred(deferred)) => {
             Box::pin(respond(call, header, *deferred, admitted)).await.map_err(after_apply)
         }

@@ -31,7 +31,7 @@ use crate::api::services::prefix_quota::UPDATE_GROWTH_BYTES_MAX;
 
 /// Divisor of the quota that gives the reserve. The baseline is as far below the quota, so a single runaway
 /// is refused right at the quota.
-const RESERVE_DIVISOR: u64 = 10;
+pub(super) const RESERVE_DIVISOR: u64 = 10;
 
 /// The limit for a new object, or a large addition to one.
 const ROOMS_FOR_NEW_OBJECTS: u64 = 1;

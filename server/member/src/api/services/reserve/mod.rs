@@ -21,6 +21,7 @@
 
 mod deletion_mark;
 mod growth;
+mod in_flight;
 mod recent_writes;
 mod resource;
 
@@ -35,6 +36,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::growth::{Baseline, Sizes};
+use self::in_flight::InFlight;
+pub(super) use self::in_flight::{Turn, take_turn};
 use self::recent_writes::RecentWrites;
 use self::resource::Resource;
 pub(crate) use self::resource::{has_kubernetes_data, is_compacted_by_kubernetes};
@@ -63,6 +66,7 @@ pub(crate) struct Reserve {
     quota_bytes: Option<u64>,
     /// The store's revision when this member started.
     first_revision: u64,
+    in_flight: InFlight,
     state: Mutex<State>,
 }
 
@@ -98,8 +102,9 @@ enum Obstacle {
     History(ClientError),
 }
 
-/// Lets `command`, which does not fit the quota, use the reserve. It may wait for a compaction.
-pub(super) async fn admit(call: &Call, command: &Command) -> Result<(), ClientError> {
+/// Lets `command`, which does not fit the quota, use the reserve. It may wait for a compaction, and then
+/// gives up its `turn`, which the writes of other resources need.
+pub(super) async fn admit(call: &Call, command: &Command, turn: &mut Turn<'_>) -> Result<(), ClientError> {
     let attempt = || {
         // A caller without permission must not use up another's share.
         call.reader().authorize(call.actor(), command).map_err(|denial| Obstacle::Lasting(denial.into()))?;
@@ -115,7 +120,10 @@ pub(super) async fn admit(call: &Call, command: &Command) -> Result<(), ClientEr
         loop {
             match attempt() {
                 Ok(()) => return Ok(()),
-                Err(Obstacle::History(_)) if Instant::now() < deadline => sleep(RETRY_EVERY).await,
+                Err(Obstacle::History(_)) if Instant::now() < deadline => {
+                    *turn = None;
+                    sleep(RETRY_EVERY).await;
+                }
                 Err(Obstacle::History(error) | Obstacle::Lasting(error)) => return Err(error),
             }
         }
@@ -150,7 +158,13 @@ pub(super) async fn watch(member: &Member) {
 impl Reserve {
     /// Creates the reserve above `quota_bytes`. With `None` there is never one.
     pub(super) fn new(reader: StoreReader, quota_bytes: Option<u64>) -> Self {
-        Self { first_revision: reader.revision(), reader, quota_bytes, state: Mutex::default() }
+        Self {
+            first_revision: reader.revision(),
+            reader,
+            quota_bytes,
+            in_flight: InFlight::default(),
+            state: Mutex::default(),
+        }
     }
 
     /// Whether a key has changed since this member started. A copy that is only read keeps its history,
