@@ -96,7 +96,7 @@ impl StatusPage {
         settings: &Config,
     ) -> (Self, impl Future<Output = ()> + use<>) {
         let http_url = collect::http_url(&settings.listen.client_http, &settings.advertise_client_urls);
-        router.context().node.report_http_url(http_url);
+        router.member().node.report_http_url(http_url);
         let history = Arc::new(History::new());
         let sampling = history.clone().sample(router.member().clone());
         let page = Self {
