@@ -199,12 +199,12 @@ tests:
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
   - interval: 1m
     input_series:
-      - { series: 'kelson_runaway_resource{namespace="store", instance="a", resource="/registry/pods/", writes="refused"}', values: '1x90' }
-      - { series: 'kelson_runaway_resource{namespace="store", instance="b", resource="/registry/pods/", writes="refused"}', values: '1x90' }
+      - { series: 'kelson_runaway_resource{instance="a", resource="/registry/pods/", writes="refused"}', values: '1x90' }
+      - { series: 'kelson_runaway_resource{instance="b", resource="/registry/pods/", writes="refused"}', values: '1x90' }
     promql_expr_test:
-      - expr: count by (namespace, resource) (ALERTS{alertname="KelsonRunawayResource", alertstate="firing"})
+      - expr: count by (resource) (ALERTS{alertname="KelsonRunawayResource", alertstate="firing"})
         eval_time: 20m
-        exp_samples: [{ labels: '{namespace="store", resource="/registry/pods/"}', value: 1 }]
+        exp_samples: [{ labels: '{resource="/registry/pods/"}', value: 1 }]
   - interval: 1m
     input_series:
       - { series: 'kelson_prefix_quota_used_ratio{instance="bad", rule="1"}', values: '0.8x90' }
