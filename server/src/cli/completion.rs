@@ -1,6 +1,5 @@
 //! `kelson completion`: prints the script that clap_complete generates for a shell.
 
-use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Args, Command, ValueEnum, ValueHint};
 use kelson_commands::common::connection::Connection;
 use kelson_commands::common::output::{CommandError, print};
@@ -33,15 +32,21 @@ pub(super) fn run(arguments: &Completion, program: &Command) -> Result<(), Comma
         Shell::Zsh => clap_complete::Shell::Zsh,
         Shell::Fish => clap_complete::Shell::Fish,
     };
+    // The script for fish offers no values of operands, so these words are declared as subcommands.
     let topics = program.get_subcommands().map(|command| command.get_name().to_owned());
-    let topics = PossibleValuesParser::new(topics.chain(["flags".to_owned()]));
-    let help =
-        Command::new("help").about("Show the help of a command").arg(Arg::new("topic").value_parser(topics));
+    let topics = topics.chain(["flags".to_owned()]).map(Command::new);
+    let help = Command::new("help").about("Show the help of a command").subcommands(topics);
+    let shells = Shell::value_variants().iter().filter_map(Shell::to_possible_value);
+    let shells = shells.map(|shell| Command::new(shell.get_name().to_owned()));
     let member_flags = flags::all().filter(|flag| !flag.usage.is_empty()).map(|flag| {
         let action = if flag.arity() == Arity::Boolean { ArgAction::SetTrue } else { ArgAction::Set };
         completed(Arg::new(flag.name).long(flag.name).action(action).help(flag.usage))
     });
     let program = visible(program).disable_help_subcommand(true).subcommand(help).args(member_flags);
+    let program = program.mut_subcommand("completion", |completion| {
+        let about = completion.get_about().cloned().unwrap_or_default();
+        Command::new("completion").about(about).subcommands(shells)
+    });
     // zsh and fish find a command only if they know the flags before it.
     let connection = visible(&Connection::augment_args(Command::new("connection")));
     let mut program = program.args(

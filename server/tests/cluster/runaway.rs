@@ -33,7 +33,7 @@ async fn write(client: &Client, key: &str, bytes: usize) -> Result<(), Status> {
 /// Creates objects below `prefix` that take `percent` of the quota.
 async fn store(client: &Client, prefix: &str, percent: usize) {
     for number in 0..percent * 2 {
-        write(client, &format!("{prefix}{number}"), OBJECT_BYTES).await.unwrap();
+        write(client, &format!("{prefix}{number}"), OBJECT_BYTES).await.expect("the object fits");
     }
 }
 
@@ -59,9 +59,11 @@ async fn assert_others_work(cluster: &Members, root: &str, name: &str) {
         let client = cluster.client(member);
         client.grant(60).await;
         for resource in ["leases", "secrets", "pods"] {
-            write(&client, &format!("{root}{resource}/default/{name}-{member}"), 500).await.unwrap();
+            write(&client, &format!("{root}{resource}/default/{name}-{member}"), 500)
+                .await
+                .expect("the write is accepted");
         }
-        assert_eq!(client.status().await.unwrap().errors, [""; 0]);
+        assert_eq!(client.status().await.expect("a status").errors, [""; 0]);
     }
 }
 
@@ -70,8 +72,11 @@ async fn report(cluster: &Members, member: usize) -> String {
 }
 
 fn doctor(cluster: &Members) -> String {
-    let output = command(kelson()).args(["doctor", "--endpoints", cluster.endpoint(0)]).output().unwrap();
-    String::from_utf8(output.stdout).unwrap()
+    let output = command(kelson())
+        .args(["doctor", "--endpoints", cluster.endpoint(0)])
+        .output()
+        .expect("the doctor starts");
+    String::from_utf8(output.stdout).expect("UTF-8")
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ struct Rule {
 
 fn rules() -> impl Iterator<Item = Rule> {
     RULES.split("- alert: ").skip(1).map(|rule| {
-        let (name, text) = rule.split_once('\n').unwrap();
+        let (name, text) = rule.split_once('\n').expect("a name on its own line");
         Rule { name, text }
     })
 }
@@ -32,7 +32,7 @@ impl Rule {
 
     /// Returns the expression, with one space after each of its words.
     fn expression(&self) -> String {
-        let (_, rest) = self.text.split_once(" expr:").unwrap();
+        let (_, rest) = self.text.split_once(" expr:").expect("an expression");
         let words = rest.split_whitespace().take_while(|word| !["for:", "labels:"].contains(word));
         words.flat_map(|word| [word, " "]).collect()
     }

@@ -40,6 +40,8 @@ pub(crate) mod secrets;
 pub(crate) mod server_names;
 pub(crate) mod settings;
 pub(crate) mod static_pod;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod trust_log;
 
 use kelson_commands::common::output::CommandError;

@@ -13,9 +13,9 @@ use crate::daemon::process::command;
 /// Starts `kelson status --serve`, and returns it with the URL that it prints.
 async fn serve(flags: &[&str]) -> (Child, String) {
     let arguments: Vec<_> = ["status", "--serve"].iter().chain(flags).map(|&word| word.to_owned()).collect();
-    let mut process = command(&arguments).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(process.stdout.as_mut().unwrap()).lines();
-    let line = lines.next_line().await.unwrap().expect("a URL");
+    let mut process = command(&arguments).stdout(Stdio::piped()).spawn().expect("the command starts");
+    let mut lines = BufReader::new(process.stdout.as_mut().expect("it was piped")).lines();
+    let line = lines.next_line().await.expect("its output").expect("a URL");
     let url = line[line.find("http://").expect(&line)..].to_owned();
     (process, url)
 }

@@ -19,8 +19,8 @@ use crate::cluster::world::{Data, Identity, Intent};
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::with_setting;
-use crate::setup::init;
 use crate::setup::settings::{Files, Unit, variables_in};
+use crate::setup::testing;
 use crate::setup::trust_log::{self, Change, Log};
 
 const SEEDS: u64 = if cfg!(feature = "slow-tests") { 80 } else { 6 };
@@ -145,9 +145,8 @@ impl Lab {
     /// Returns empty machines, and the directory of `kelson init`.
     fn new() -> (Self, Copy) {
         let scratch = tempfile::tempdir().unwrap();
-        let members = (0..MEMBERS).map(|index| format!("m{index}=10.0.0.{}", index + 1));
-        let words: Vec<_> = [scratch.path().display().to_string()].into_iter().chain(members).collect();
-        (init::COMMAND.run)(&init::COMMAND.parse(&words, &[]).unwrap().unwrap(), &mut Vec::new()).unwrap();
+        let members: Vec<_> = (0..MEMBERS).map(|index| format!("m{index}=10.0.0.{}", index + 1)).collect();
+        testing::run(scratch.path(), &format!("init {}", members.join(" ")));
         let directory = Directory::open(scratch.path()).unwrap();
         let members = Layout::read(&directory, Layout::locations(&directory).unwrap()).unwrap().members;
         let mut copy: Copy = members.iter().map(|member| member.files.clone()).collect();

@@ -11,7 +11,7 @@ use crate::setup::cluster_env::ClusterEnv;
 use crate::setup::revocation::Revoked;
 use crate::setup::rotation::{Rotation, Stage};
 use crate::setup::settings::{self, Unit};
-use crate::setup::{certs, clients, init, secrets};
+use crate::setup::{clients, secrets, testing};
 
 /// A cluster's directory.
 struct Copy(TempDir);
@@ -58,14 +58,7 @@ impl Copy {
 
     /// Runs `kelson init` or a subcommand of `kelson certs`.
     fn run(&self, line: &str) {
-        let mut words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        let verb = std::mem::replace(&mut words[0], self.path().display().to_string());
-        let command = certs::GROUP
-            .subcommands()
-            .iter()
-            .find(|command| command.word() == verb)
-            .unwrap_or(&init::COMMAND);
-        (command.run)(&command.parse(&words, &[]).unwrap().unwrap(), &mut Vec::new()).unwrap();
+        testing::run(self.path(), line);
     }
 
     /// Sets a variable as an editor does.

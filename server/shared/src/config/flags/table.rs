@@ -128,8 +128,8 @@ pub const TABLE: &[(&str, &[Flag])] = &[
             "Limits on the live data below prefixes, as 'PREFIX=BYTES,...'; a final '*/' limits each child. Repeatable. Kelson only."),
         flag("compact-near-quota", Bool, "false", Served,
             "Discard the oldest history when the database nears --quota-backend-bytes. \
-             If not given, it is on for Kubernetes' data. An explicit 'false' also turns off the \
-             containment of runaway controllers. Kelson only."),
+             The last 10 s are always kept within the quota. If not given, it is on for Kubernetes' data. \
+             An explicit 'false' also turns off the containment of runaway controllers. Kelson only."),
         flag("backend-bbolt-freelist-type", Text, "map", WithoutEffect("the storage engine is not bbolt"),
             ""),
         flag("backend-batch-interval", Duration, "0s", OWN_CHECKPOINT, ""),

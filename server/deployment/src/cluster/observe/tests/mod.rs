@@ -18,13 +18,12 @@ use crate::setup::certificate;
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::Directory;
 use crate::setup::trust_log::Log;
-use crate::setup::{certs, init, revocation};
+use crate::setup::{revocation, testing};
 
 /// Returns a new directory with the member `m1`.
 fn new_directory() -> tempfile::TempDir {
     let scratch = tempfile::tempdir().unwrap();
-    let words = [scratch.path().display().to_string(), "m1=10.0.0.1".to_owned()];
-    (init::COMMAND.run)(&init::COMMAND.parse(&words, &[]).unwrap().unwrap(), &mut Vec::new()).unwrap();
+    testing::run(scratch.path(), "init m1=10.0.0.1");
     scratch
 }
 
@@ -222,14 +221,6 @@ fn a_log_line_shows_its_error_once() {
     }
 }
 
-/// Runs `kelson certs` with the words of `line` on the directory `root`.
-fn run_certs(root: &std::path::Path, line: &str) {
-    let mut words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-    let verb = std::mem::replace(&mut words[0], root.display().to_string());
-    let command = certs::GROUP.subcommands().iter().find(|command| command.word() == verb).unwrap();
-    (command.run)(&command.parse(&words, &[]).unwrap().unwrap(), &mut Vec::new()).unwrap();
-}
-
 /// Returns a copy of the directory `root`.
 fn copy_of(root: &std::path::Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
@@ -263,9 +254,9 @@ fn an_older_copy_is_refused_only_where_it_would_undo_a_change() {
         ("client other", "", &[]),
     ] {
         let current = new_directory();
-        run_certs(current.path(), "client app");
+        testing::run(current.path(), "client app");
         let older = read_member(current.path()).unwrap();
-        run_certs(current.path(), change);
+        testing::run(current.path(), change);
         let newer = read_member(current.path()).unwrap();
         use Scope::{Address, Binary, Certificates, DataKey, Everything, Members, Nothing};
         for scope in [Everything, Nothing, Binary, Members, Address, DataKey, Certificates] {
@@ -351,14 +342,14 @@ fn a_setting_is_protected_by_its_line_unless_the_copy_agrees_or_sets_it_too() {
 #[test]
 fn a_revocation_that_misses_a_renewed_certificate_is_refused() {
     let current = new_directory();
-    run_certs(current.path(), "client app");
+    testing::run(current.path(), "client app");
     let copy = copy_of(current.path());
     let before_renewal = running(&read_member(current.path()).unwrap());
-    run_certs(current.path(), "renew");
+    testing::run(current.path(), "renew");
     let mut facts = running(&read_member(current.path()).unwrap());
     // Only the record of serial numbers is to show the renewal, as after one by release 0.8.0.
     facts.trust_log = Log::default();
-    run_certs(copy.path(), "revoke app");
+    testing::run(copy.path(), "revoke app");
     let revoking = read_member(copy.path()).unwrap();
     assert!(undone_change(&revoking, &facts, Scope::Everything).unwrap().contains("NOT revoked"));
     assert_eq!(undone_change(&revoking, &before_renewal, Scope::Everything), None);
@@ -393,8 +384,8 @@ fn a_command_delivers_and_restarts_only_for_what_it_names() {
     facts.settings.as_mut().unwrap().insert("ETCD_WAL_DIR".to_owned(), "/srv/wal".to_owned());
     facts.runs_other_binary = true;
     facts.digests.remove("peer-ca.crt");
-    run_certs(scratch.path(), "renew");
-    run_certs(scratch.path(), "member m2=10.0.0.2");
+    testing::run(scratch.path(), "renew");
+    testing::run(scratch.path(), "member m2=10.0.0.2");
     let target =
         target::of(&read_member(scratch.path()).unwrap(), &facts, Scope::Members, &[], &Default::default())
             .unwrap();
@@ -461,17 +452,17 @@ fn a_change_that_a_merge_has_lost_is_found_and_regenerated() {
         ("renew", "renew --tls-san=lb.example.com", "the server name lb.example.com"),
     ] {
         let ours = new_directory();
-        run_certs(ours.path(), "client one");
-        run_certs(ours.path(), "client other");
+        testing::run(ours.path(), "client one");
+        testing::run(ours.path(), "client other");
         let theirs = copy_of(ours.path());
-        run_certs(ours.path(), our_change);
-        run_certs(theirs.path(), their_change);
+        testing::run(ours.path(), our_change);
+        testing::run(theirs.path(), their_change);
         assert_eq!([lost_changes(&ours), lost_changes(&theirs)].concat(), [""; 0]);
         merge_logs(&ours, &theirs);
         assert_eq!(lost_changes(&ours), [lost_change]);
         let refusal = read_member(ours.path()).unwrap().contradictions[0].refusal("m1", "DIR");
         assert!(refusal.contains("'kelson certs renew DIR'"), "{refusal}");
-        run_certs(ours.path(), "renew");
+        testing::run(ours.path(), "renew");
         assert_eq!(lost_changes(&ours), [""; 0]);
     }
 }
@@ -499,11 +490,11 @@ fn only_the_lines_that_still_apply_to_a_member_can_be_contradicted() {
 #[test]
 fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
     let current = new_directory();
-    run_certs(current.path(), "client one");
-    run_certs(current.path(), "client other");
+    testing::run(current.path(), "client one");
+    testing::run(current.path(), "client other");
     let (colleagues, before) = (copy_of(current.path()), running(&read_member(current.path()).unwrap()));
-    run_certs(current.path(), "revoke one");
-    run_certs(colleagues.path(), "revoke other");
+    testing::run(current.path(), "revoke one");
+    testing::run(colleagues.path(), "revoke other");
     let delivered_paths = |facts: &Facts| {
         let target = target::of(
             &read_member(current.path()).unwrap(),
@@ -527,9 +518,9 @@ fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
 #[test]
 fn a_revocation_restarts_no_member() {
     let scratch = new_directory();
-    run_certs(scratch.path(), "client app");
+    testing::run(scratch.path(), "client app");
     let facts = running(&read_member(scratch.path()).unwrap());
-    run_certs(scratch.path(), "revoke app");
+    testing::run(scratch.path(), "revoke app");
     let member = read_member(scratch.path()).unwrap();
     let differences = differences(&member, &facts);
     assert!(differences.outdated().iter().any(|path| path == revocation::FILE));
@@ -540,9 +531,9 @@ fn a_revocation_restarts_no_member() {
 #[test]
 fn a_member_accepts_a_revoked_client_until_it_reads_a_list_with_that_client() {
     let scratch = new_directory();
-    run_certs(scratch.path(), "client app");
+    testing::run(scratch.path(), "client app");
     let older = read_member(scratch.path()).unwrap();
-    run_certs(scratch.path(), "revoke app");
+    testing::run(scratch.path(), "revoke app");
     let newer = read_member(scratch.path()).unwrap();
     let accepts = |wanted: &DesiredMember, facts: &Facts| {
         let revocations =
