@@ -19,7 +19,8 @@ pytestmark = pytest.mark.ci
 
 E2E = ROOT / "e2e"
 # pytest loads these files by itself, and people run the others by hand.
-ENTRY_POINTS = ("test_*.py", "conftest.py", "fixtures_*.py", "__init__.py", "plugin.py", "e2e/install", "hosts_cli.py", "build-kube-apiserver.sh")
+LOADED_BY_PYTEST = ("test_*.py", "conftest.py", "fixtures_*.py", "__init__.py", "plugin.py")
+ENTRY_POINTS = (*LOADED_BY_PYTEST, "e2e/install", "hosts_cli.py", "build-kube-apiserver.sh", "ml_dsa/main.go")
 # test_go.py runs all Go tests below this directory.
 GO_TESTS = E2E / "clients/go"
 

@@ -220,8 +220,8 @@ def replace_by_hand(site: Site, host: Host, *, removes: bool) -> None:
 
 @pytest.mark.ci
 def test_every_block_has_a_procedure():
-    """A new command block in one of the pages needs a test that names it, in this file, in the tests of monitoring or in Rust."""
-    sources = (Path(__file__), ROOT / "e2e/monitoring/test_kubeadm.py")
+    """A new command block in one of the pages needs a test that names it, in this file, in the tests of monitoring or of runaways, or in Rust."""
+    sources = (Path(__file__), ROOT / "e2e/monitoring/test_kubeadm.py", ROOT / "e2e/kubernetes/test_runaway.py")
     strings = {node.value for source in sources for node in ast.walk(ast.parse(source.read_text())) if isinstance(node, ast.Constant)}
     rust_tests = [text for path in (ROOT / "server").rglob("*.rs") if "Page::new(" in (text := path.read_text())]
     assert [name for name in BLOCKS if name not in strings and not any(f'"{name}"' in text for text in rust_tests)] == []

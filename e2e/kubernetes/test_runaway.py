@@ -16,6 +16,7 @@ import pytest
 from e2e.lab.kubeadm import CONTROLLERS, ETCD_IMAGE, KELSON_IMAGE, ControlPlane
 from e2e.lab.kubeadm_api import Api, ApiError, Json
 from e2e.lab.kubeadm_node import PAUSE_IMAGE, PKI, running_container
+from e2e.lab.pages import blocks
 from e2e.lab.waiting import eventually
 
 pytestmark = pytest.mark.long
@@ -23,6 +24,7 @@ pytestmark = pytest.mark.long
 SECONDS = float(os.environ.get("KELSON_RUNAWAY_SECONDS", "300"))
 QUOTA_BYTES = 48 << 20
 WORKERS = 4
+STOP, DELETE = blocks("recovery.md")["A Kubernetes resource fills the quota 1"].splitlines()
 CORE = "api/v1/namespaces/flood"
 REPORTS = "apis/example.com/v1/namespaces/flood/reports"
 NODE_LEASES = "apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
@@ -184,7 +186,7 @@ def run_away(cluster, runaway):
         harm += ["the node's lease was not renewed"] * (cluster.node_lease() == lease)
         harm += ["a controller restarted"] * (cluster.controllers() != controllers)
         harm += [f"an alarm is raised: {alarms}" for alarms in [cluster.kelson("alarm list").strip()] if alarms]
-        status, output = cluster.workstation.attempt("kubectl scale deployment controller --replicas 0")
+        status, output = cluster.workstation.attempt(STOP.replace("NAMESPACE", "default").replace("CONTROLLER", "controller"))
         harm += [f"kubectl scale failed: {output}"] * bool(status)
     print(f"\nThe runaway made {load.successes} writes, and {len(load.failures)} failed. {others.successes} rounds of other work succeeded.")
     print(*load.failures[-1:], *(harm or ["Nothing else failed."]), sep="\n")
@@ -207,6 +209,7 @@ def test_kelson_contains_the_runaway_and_kubectl_ends_the_incident(kelson_cluste
     assert runaway.only_rewrites or f"The resource {runaway.prefix} has grown" in findings
 
     cluster.wait_for_pods("controller", 0)
+    cluster.workstation.run(DELETE.replace("NAMESPACE", "flood").replace("reports.example.com", runaway.resource) + " --wait=false")
     cluster.kubectl("delete namespace flood --wait=false")
     held = f"--namespace flood get {runaway.resource} --selector held=True"
     marks = "--output jsonpath='{range .items[*]}x{.metadata.deletionTimestamp} {end}'"

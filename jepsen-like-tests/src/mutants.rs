@@ -420,7 +420,9 @@ mod tests {
     #[test]
     fn the_list_and_the_sources_agree() {
         let mut planted = BTreeMap::new();
-        for sources in ["storage/src", "raft/src", "server/member/src"] {
+        for sources in
+            ["storage/src", "raft/src", "server/shared/src", "server/archive/src", "server/member/src"]
+        {
             let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
             count(&root.join(sources), &mut planted);
         }
