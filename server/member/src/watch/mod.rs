@@ -96,6 +96,7 @@ use self::task::{CatchUp, Gauges, HubTask};
 /// Default interval between progress notifications to an idle watcher that requested them. Each period is up
 /// to 10% longer, so that streams are not all notified together. Source: etcd
 /// `--watch-progress-notify-interval`.
+#[cfg(any(test, feature = "testing"))]
 pub const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(10 * 60);
 
 /// Bytes by which a gRPC message may exceed the request size limit. Source: etcd `grpcOverheadBytes`.

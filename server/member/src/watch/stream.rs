@@ -15,7 +15,7 @@ use futures::Stream;
 use kelson_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kelson_raft::metrics::Gauge;
 use kelson_storage::auth::Actor;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::client::Client;
 use super::fragment;
@@ -65,6 +65,7 @@ pub(crate) enum Request {
 pub enum WatchRequestError {
     /// The stream has too many pending requests; the caller must read responses first.
     #[error("too many pending watch requests on the stream")]
+    #[cfg(any(test, feature = "testing"))]
     Full,
     /// The hub has stopped, because the server is shutting down.
     #[error("watch hub stopped")]
@@ -101,12 +102,14 @@ impl WatchStream {
     }
 
     /// Sends `request` to the hub without waiting, like [`WatchRequests::try_request`].
+    #[cfg(any(test, feature = "testing"))]
     pub fn request(&self, request: WatchRequest) -> Result<(), WatchRequestError> {
         self.requests.try_request(request)
     }
 
     /// Half-closes the stream and returns its responses. It accepts no further requests, and its watchers
     /// continue.
+    #[cfg(any(test, feature = "testing"))]
     pub fn into_responses(self) -> WatchResponses {
         self.responses
     }
@@ -134,11 +137,12 @@ impl WatchRequests {
 
     /// Sends `request` to the hub without waiting. Returns [`WatchRequestError::Full`] if 16 requests are
     /// pending.
+    #[cfg(any(test, feature = "testing"))]
     pub fn try_request(&self, request: WatchRequest) -> Result<(), WatchRequestError> {
         let permit = match self.permits.clone().try_acquire_owned() {
             Ok(permit) => permit,
-            Err(TryAcquireError::NoPermits) => return Err(WatchRequestError::Full),
-            Err(TryAcquireError::Closed) => return Err(WatchRequestError::Stopped),
+            Err(tokio::sync::TryAcquireError::NoPermits) => return Err(WatchRequestError::Full),
+            Err(tokio::sync::TryAcquireError::Closed) => return Err(WatchRequestError::Stopped),
         };
         self.send_with(Request::Client(request), permit)
     }
