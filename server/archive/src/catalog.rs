@@ -9,15 +9,16 @@
 //! [`Range`]s.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::time::Duration;
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use kelson_storage::archive::{Boundary, Span};
 
 use super::bucket::Bucket;
 use super::name::{self, Base, Content, File, IdFile};
+use super::object_bucket::ObjectBucket;
 
 /// Maximum number of files in a listing. Each takes about 130 bytes of memory.
 const FILES_MAX: usize = 4_000_000;
@@ -28,6 +29,16 @@ const UNKNOWN_NAMES_MAX: usize = 10;
 /// A segment that lasts longer than this, in milliseconds, spans either a loss of quorum or a jump of the
 /// clock. Even an idle cluster ends a segment every minute.
 const SILENCE_MS: u64 = 5 * 60_000;
+
+/// The log entries that [`Catalog::list_end`] first goes back by, and the factor for each further attempt.
+const END_ENTRIES_FIRST: u64 = 1024;
+const END_ENTRIES_FACTOR: u64 = 4;
+
+/// The names on one page of a listing. Source: S3's `ListObjectsV2`.
+const PAGE_NAMES: usize = 1000;
+
+/// The revision of a store in which no key was ever written.
+const EMPTY_REVISION: u64 = 1;
 
 /// The files of an archive.
 #[derive(Default)]
@@ -111,6 +122,69 @@ impl Catalog {
         }
         let catalog = if timeline.is_some() { Self::of(files) } else { Self::with_tails(files) };
         Ok(Self { id_files, unknown, ..catalog })
+    }
+
+    /// Lists only the last segments of `timeline`, back to one whose beginning `is_early` accepts. `index` is
+    /// the log index of the cluster that writes it. A week has 120 pages of names, and this needs a few.
+    ///
+    /// Returns `None` if only the whole archive will do: the timeline begins later, or is one of several and
+    /// began on an empty store.
+    pub async fn list_end(
+        bucket: &ObjectBucket,
+        timeline: u64,
+        index: u64,
+        is_early: impl Fn(Boundary) -> bool,
+    ) -> io::Result<Option<Self>> {
+        let directory = format!("{}/log", name::directory(timeline));
+        let parse = |(name, bytes): &(String, u64)| File::parse(name, *bytes);
+        let start_of = |file: &File| match file.content {
+            Content::Segment(span) | Content::Tail(span) => Some(span.from),
+            Content::Base(_) => None,
+        };
+        if bucket.timelines().await? != [timeline] {
+            let names: Vec<_> = bucket.list(&directory).take(PAGE_NAMES).try_collect().await?;
+            let first = names.iter().filter_map(parse).find_map(|file| start_of(&file));
+            if !names.is_sorted() || first.is_none_or(|first| first.revision <= EMPTY_REVISION) {
+                return Ok(None);
+            }
+        }
+        let (mut files, mut entries) = (BTreeSet::new(), END_ENTRIES_FIRST);
+        loop {
+            let from = index.saturating_sub(entries);
+            let offset = name::before_segments(timeline, from);
+            let mut names = bucket.list_after(&directory, &offset).take(FILES_MAX);
+            while let Some(name) = names.try_next().await? {
+                files.extend(parse(&name));
+            }
+            if files.len() >= FILES_MAX {
+                return Ok(None);
+            }
+            if files.iter().filter_map(start_of).min().is_some_and(&is_early) {
+                return Ok(Some(Self::with_tails(files)));
+            }
+            // Some stores list all names, whatever the offset.
+            if from == 0 || files.iter().filter_map(start_of).any(|start| start.index < from) {
+                return Ok(None);
+            }
+            entries = entries.saturating_mul(END_ENTRIES_FACTOR);
+        }
+    }
+
+    /// Whether `timeline`, which a running cluster writes, is the one that its operator means. It is not if
+    /// it began on an empty store after another timeline, because that may have been a mistake. Clients can
+    /// write before a timeline begins, so the sign of a restore is a start beyond all earlier timelines.
+    pub fn is_trusted(&self, timeline: u64) -> bool {
+        let start_of = |listing: &Listing| listing.links.first().map(|link| link.span.from);
+        let own = self.timelines.iter().find(|listing| listing.id == timeline).and_then(start_of);
+        own.is_some_and(|own| {
+            let is_earlier =
+                |listing: &&Listing| start_of(listing).is_some_and(|start| start.time_ms < own.time_ms);
+            self.timelines
+                .iter()
+                .filter(is_earlier)
+                .flat_map(Listing::ends)
+                .all(|end| end.revision < own.revision)
+        })
     }
 
     /// Returns the catalog in which every tail is a spare.

@@ -27,9 +27,9 @@
 //! # Memory and verification
 //!
 //! No part of a file is returned before its checksum has been verified. Memory holds the keys, up to
-//! [`PREFETCH`] compressed segments and one decompressed segment. The base and all values are kept in unnamed
-//! temporary files, so an archive can be much larger than the memory. Those files are encrypted with keys
-//! that exist only in memory.
+//! [`PREFETCH_MAX`] compressed segments and one decompressed segment. The base and all values are kept in
+//! unnamed temporary files, so an archive can be much larger than the memory. Those files are encrypted with
+//! keys that exist only in memory.
 
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -52,8 +52,13 @@ use super::catalog::Catalog;
 use super::name::{Content, File};
 use super::route::{Route, Target};
 
-/// The number of segments that are fetched concurrently.
-const PREFETCH: usize = 16;
+/// The fewest and the most segments that are fetched concurrently. A day has 17,000 small ones, whose time is
+/// all latency.
+const PREFETCH_MIN: u64 = 16;
+const PREFETCH_MAX: u64 = 64;
+
+/// Bytes up to which more than [`PREFETCH_MIN`] segments are fetched concurrently.
+const PREFETCH_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Maximum number of bytes fetched by one request, which bounds the memory of a download.
 const REQUEST_BYTES: u64 = 8 * 1024 * 1024;
@@ -117,12 +122,26 @@ impl Reader {
         filter: &KeyFilter,
         progress: impl Fn(u64) -> P,
     ) -> Result<Restored, String> {
+        self.restore_until(catalog, selector, target, filter, &mut |_| false, progress).await
+    }
+
+    /// As [`Self::restore`], but stops before a segment if `is_complete` finds all that the caller needs in
+    /// the state so far. After an unusable file, it is called with an earlier state again.
+    pub async fn restore_until<P: FnMut(u64)>(
+        &self,
+        catalog: &Catalog,
+        selector: &str,
+        target: Target,
+        filter: &KeyFilter,
+        is_complete: &mut dyn FnMut(&Merge) -> bool,
+        progress: impl Fn(u64) -> P,
+    ) -> Result<Restored, String> {
         let mut route = Route::find(catalog, selector, target)?;
         let (mut usable_files, mut warnings) = (None::<Catalog>, Vec::new());
         loop {
             let bytes =
                 route.segments.iter().fold(route.base.bytes, |sum, file| sum.saturating_add(file.bytes));
-            let error = match self.replay(&route, filter, &mut progress(bytes)).await {
+            let error = match self.replay(&route, filter, is_complete, &mut progress(bytes)).await {
                 Ok((merge, time_ms)) => {
                     let id = route.id;
                     return Ok(Restored { merge, id, time_ms, warnings });
@@ -147,6 +166,7 @@ impl Reader {
         &self,
         route: &Route,
         filter: &KeyFilter,
+        is_complete: &mut dyn FnMut(&Merge) -> bool,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(Merge, u64), ReadError> {
         let mut merge = self.base(&route.base, filter, progress).await?;
@@ -155,7 +175,11 @@ impl Reader {
         };
         let (mut fetched, mut time_ms) = (route.base.bytes, base.at.time_ms);
         let mut segments = std::pin::pin!(self.segments(&route.segments));
-        while let Some((file, records)) = segments.next().await {
+        loop {
+            if is_complete(&merge) {
+                return Ok((merge, time_ms));
+            }
+            let Some((file, records)) = segments.next().await else { break };
             let is_last = Some(file) == route.segments.last();
             for record in records? {
                 let record = record.map_err(|why| ReadError::of(file, why))?;
@@ -244,7 +268,9 @@ impl Reader {
             });
             (file, records)
         };
-        stream::iter(files).map(fetch).buffered(PREFETCH).map(decode)
+        let largest = files.iter().map(|file| file.bytes).fold(1, u64::max);
+        let concurrency = (PREFETCH_BYTES / largest).clamp(PREFETCH_MIN, PREFETCH_MAX);
+        stream::iter(files).map(fetch).buffered(concurrency as usize).map(decode)
     }
 
     /// Converts a failure to merge `file`. An I/O error comes from the local temporary file; any other error

@@ -18,7 +18,7 @@ use kelson_deployment::setup::{certs, init};
 use kelson_deployment::{cluster, shrink};
 use kelson_shared::config::flags::usage;
 
-use super::{completion, dev, help};
+use super::{completion, dev, directory, help};
 
 pub(super) const START_CHECKS: check_adoption::StartChecks = check_adoption::StartChecks {
     token_keys: kelson_member::server::check_token_keys,
@@ -91,7 +91,7 @@ impl Kelson {
 
     pub(super) fn run(&self, output: &mut dyn Write) -> Result<(), CommandError> {
         match self {
-            Self::Dev(arguments) => dev::run(arguments),
+            Self::Dev(arguments) => dev::run(arguments, output),
             Self::Get(arguments) => get::run(arguments, output),
             Self::Put(arguments) => write::put(arguments, output),
             Self::Del(arguments) => write::delete(arguments, output),
@@ -106,8 +106,13 @@ impl Kelson {
             Self::Status(arguments) => status::run(arguments, output),
             Self::Doctor(arguments) => doctor::run(arguments),
             Self::Endpoint(command) => endpoint::run(command, output),
-            Self::Snapshot(command) => snapshot::run(command, output),
-            Self::Archive(command) => archive::run(command, output),
+            Self::Snapshot(command) => snapshot::run(command, cluster::pause_controllers, output),
+            Self::Archive(command) => {
+                if command.lacks_url() {
+                    directory::load_variables()?;
+                }
+                archive::run(command, cluster::pause_controllers, output)
+            }
             Self::CheckAdoption(arguments) => check_adoption::run(arguments, START_CHECKS),
             Self::Shadow(arguments) => shadow::run(arguments),
             Self::Member(command) => member::run(command, output),

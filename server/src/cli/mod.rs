@@ -7,6 +7,7 @@ mod commands;
 mod completion;
 mod daemon;
 mod dev;
+mod directory;
 mod help;
 mod lookup;
 #[cfg(test)]

@@ -25,6 +25,7 @@
 mod member;
 mod port;
 mod replicas;
+mod restored;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -146,6 +147,14 @@ impl Builder {
     ///
     /// If a setting is not valid, a port is in use, or a member fails to start. Nothing is left behind then.
     pub fn start(self) -> Result<Cluster, Error> {
+        self.start_prepared(&|_| Ok(()))
+    }
+
+    /// As [`Builder::start`], but first lets `prepare` write the data directory of each member.
+    pub(crate) fn start_prepared(
+        self,
+        prepare: &dyn Fn(&Config) -> Result<(), Error>,
+    ) -> Result<Cluster, Error> {
         self.check()?;
         let directory = tempfile::Builder::new().prefix("kelson-").tempdir();
         let directory = directory.map_err(Error::io("create a temporary directory"))?;
@@ -158,6 +167,7 @@ impl Builder {
         clients.iter_mut().chain(&mut peers).for_each(Port::open_to_member);
         let members = (0..self.members).map(|index| {
             let config = self.config(index, directory.path(), &clients[index], &peers)?;
+            prepare(&config)?;
             Ok(Member::new(config))
         });
         let mut cluster =

@@ -267,7 +267,10 @@ impl Stories {
             let has_written = member.client().revision().await > before;
             assert_eq!((has_succeeded, has_written), (must_write, must_write), "{context}");
             match outcome {
-                Writes => assert_eq!(said.matches("warning").count(), 1, "{context}"),
+                Writes => assert!(
+                    said.lines().all(|line| line.contains("stop kube-controller-manager")),
+                    "{context}"
+                ),
                 Warns(text) => assert!(said.contains(text), "{context}"),
                 Refuses(text) => {
                     assert!(said.contains(text) && run("--force").0, "{context}");

@@ -68,12 +68,17 @@ async fn a_bad_deployment_is_undone(program: &Path) {
         |flags| snapshot(&member, &format!("undo --from-revision {first} --to-revision {last} {flags}"));
     let before = client.keys_at(0).await;
     assert!(undo("--apply").expect_err("conflicts").contains("touched too: 2"));
-    let plan = undo("--skip-conflicts").expect("a plan");
+    assert!(undo("--skip-conflicts").expect_err("a live lease").contains("would be left as they are: 1"));
+    let line = format!("snapshot undo s.db --from-revision {first} --to-revision {last} --skip-conflicts");
+    let mut plan = kelson_launcher::command_in(&kelson(), scratch.path());
+    let plan =
+        plan.args(line.split(' ')).args(["--endpoints", &member.client_url]).output().expect("it starts");
+    let plan = String::from_utf8(plan.stdout).expect("text");
     assert_eq!(client.keys_at(0).await, before);
     for part in [
         "delete\t/created",
         "create\t/deleted",
-        "leased\t/leased",
+        "leased\t/leased\tits lease is alive",
         "skip\t/late",
         "9 bytes, not text",
         "+ old",
@@ -84,7 +89,7 @@ async fn a_bad_deployment_is_undone(program: &Path) {
     assert!(!plan.contains(['\x1b', '\u{9b}', '\u{202e}']), "{plan:?}");
 
     let revision = member.client().revision().await;
-    undo("--skip-conflicts --apply").expect("an undo");
+    assert!(undo("--skip-conflicts --apply").expect_err("a live lease").contains("were left as they are: 1"));
     assert_eq!(member.client().revision().await, revision + 1);
     for (key, expected) in [
         ("/changed", Some("old")),

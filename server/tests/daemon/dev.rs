@@ -175,3 +175,44 @@ async fn only_a_cluster_that_listens_everywhere_is_reached_at_another_address() 
         assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
     }
 }
+
+#[tokio::test]
+async fn a_snapshot_or_an_archive_is_served_without_auth_and_without_plaintext_on_disk() {
+    const VALUE: &str = "a value that only the client may see";
+    let (files, temporary) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (snapshot, archive) =
+        (format!("{}/s.db", files.path().display()), format!("file://{}/archive", files.path().display()));
+    let words = |line: &str| Vec::from_iter(line.split(' ').map(str::to_owned));
+    let (child, _, endpoints) =
+        start_with(&words(&format!("dev -- --bcrypt-cost=4 --archive-url={archive}")), temporary.path())
+            .await;
+    write(&endpoints[0], VALUE).await;
+    let call = |line: &str| {
+        let mut command = kelson_launcher::command_in(Path::new(crate::KELSON), files.path());
+        outcome(command.env("ETCDCTL_ENDPOINTS", &endpoints[0]).args(line.split(' ')))
+    };
+    for line in ["user add root:p", "auth enable", &format!("snapshot save {snapshot} --user root:p")] {
+        call(line).unwrap();
+    }
+    let has_write = async || {
+        call(&format!("archive list {archive}"))
+            .ok()
+            .filter(|list| list.contains("revisions 1 to 2") || list.contains("revisions 2 to 2"))
+    };
+    kelson_launcher::eventually("the write in the archive", has_write).await;
+    assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+
+    for source in [&snapshot, &archive] {
+        let line = format!("dev --from {source} -- --compression=false");
+        let (child, printed, endpoints) = start_with(&words(&line), temporary.path()).await;
+        assert!(source == &archive || printed.contains("Auth is turned off"), "{printed}");
+        assert_eq!(read(&endpoints[0]).await.as_deref(), Some(VALUE));
+        write(&endpoints[0], VALUE).await;
+        let search = std::process::Command::new("grep").args(["-rqF", VALUE]).arg(temporary.path()).status();
+        assert_eq!(search.unwrap().code(), Some(1));
+        assert_cleans_up(child, libc::SIGINT, temporary.path()).await;
+    }
+    for (flags, refusal) in [("--members 3", "one member"), ("--at now", "the URL of an archive")] {
+        assert!(call(&format!("dev --from {snapshot} {flags}")).unwrap_err().contains(refusal));
+    }
+}

@@ -20,8 +20,12 @@ impl Authors {
         if user.is_empty() { "-" } else { user }
     }
 
+    pub(crate) fn has_all(&self) -> bool {
+        self.by.is_empty()
+    }
+
     pub(crate) fn has(&self, user: &str) -> bool {
-        self.by.is_empty() || self.by.iter().any(|name| name == Self::shown(user).as_bytes())
+        self.has_all() || self.by.iter().any(|name| name == Self::shown(user).as_bytes())
     }
 }
 

@@ -52,6 +52,11 @@ impl Blocking {
         self.runtime.block_on(within(limit, reply))
     }
 
+    /// Runs `work`, which has its own time limit.
+    pub(crate) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.block_on(work)
+    }
+
     /// Returns the message for a failed call, which names the endpoint.
     pub fn failure(&self, status: &Status) -> String {
         self.session.failure(status)

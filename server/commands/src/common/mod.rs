@@ -2,6 +2,7 @@
 
 pub mod blocking;
 pub(super) mod choice;
+pub mod cluster_directory;
 pub mod connection;
 pub mod hint;
 pub mod output;

@@ -8,6 +8,7 @@ use kelson_shared::base::encryption::{KEY_FLAGS, KeySource};
 use kelson_shared::base::envelope::Identities;
 use kelson_storage::encoding::Keyring;
 
+use crate::common::cluster_directory::{self, ARCHIVE_KEY};
 use crate::common::output::{CommandError, say};
 use crate::common::values::{nonempty, text};
 
@@ -73,13 +74,20 @@ impl Keys {
 /// The private key of backups.
 #[derive(Args, Default)]
 pub struct Identity {
-    /// File with the private age key of an encrypted backup or archive.
+    /// File with the private age key of an encrypted backup or archive; in a cluster directory by default
+    /// archive.key.
     #[arg(long, value_name = "PATH")]
     pub(crate) identity: Option<PathBuf>,
 }
 
 impl Identity {
     pub(crate) fn load(&self) -> anyhow::Result<Identities> {
-        Identities::load(self.identity.as_deref()).map_err(anyhow::Error::msg)
+        // A file that needs no key must stay readable if the directory's key is missing or kept from this
+        // user.
+        let of_directory = || Identities::load(Some(&cluster_directory::current()?.join(ARCHIVE_KEY))).ok();
+        match &self.identity {
+            Some(path) => Identities::load(Some(path)).map_err(anyhow::Error::msg),
+            None => Ok(of_directory().unwrap_or_default()),
+        }
     }
 }

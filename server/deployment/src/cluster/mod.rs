@@ -63,6 +63,7 @@
 //! | module | job |
 //! |---|---|
 //! | `commands` | the command lines, and each command's change to the cluster directory |
+//! | `pause` | stops kube-controller-manager for `undo` and `put-back` |
 //! | `migration` | `adopt` and `leave`, which have their own loop and rules |
 //! | `run` | the confirmation, the locks and the loop |
 //! | `preflight`, `notices`, `ending` | the checks before the first step, the plan's warnings, and the end of a run |
@@ -87,6 +88,7 @@ mod migration;
 mod notices;
 mod observe;
 mod passwords;
+mod pause;
 mod peer_access;
 mod plan;
 mod preflight;
@@ -96,3 +98,4 @@ mod run;
 mod world;
 
 pub use self::commands::{Command, run};
+pub use self::pause::pause_controllers;

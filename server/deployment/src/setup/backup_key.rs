@@ -4,14 +4,12 @@
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
 use anyhow::Context;
+pub(crate) use kelson_commands::common::cluster_directory::ARCHIVE_KEY;
 use kelson_shared::base::envelope::identity_file;
 use kelson_shared::base::secret::bare;
 
 use super::directory::Directory;
 use super::{env_file, environment};
-
-/// The file with the private key.
-pub(crate) const ARCHIVE_KEY: &str = "archive.key";
 
 /// The setting with the public key.
 pub(crate) const RECIPIENT: &str = "ETCD_ARCHIVE_RECIPIENT";

@@ -3,25 +3,31 @@
 //! In a terminal, the user can also stop and start single members. [`terminal`] reads those commands, and
 //! [`console`] carries them out.
 //!
-//! SIGKILL leaves the data directory behind.
+//! SIGKILL leaves the data directory behind. With `--from`, that is encrypted with a key that only this
+//! process has.
 
 mod console;
 mod terminal;
 
 use std::error::Error;
 use std::fmt::Write as _;
+use std::io::Write;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use kelson_commands::backup::snapshot::throwaway::{Backup, BackupFlags};
 use kelson_commands::common::output::{CommandError, print};
 use kelson_commands::common::values::{Sourced, WithSource, decimal, port};
 use kelson_member::logging;
 use kelson_shared::base::descriptors;
 use kelson_shared::base::runtime::Runtime;
 use kelson_shared::base::signals::Signals;
-use kelson_shared::config::{LogFormat, LogLevel, LogSettings};
+use kelson_shared::config::{Config, LogFormat, LogLevel, LogSettings};
+use kelson_storage::encoding::KEY_BYTES;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -34,6 +40,10 @@ use crate::embed::{self, Builder, Cluster};
 ///
 /// In a terminal, type `stop NAME` or `start NAME` to stop a member as if it had crashed, or to start it
 /// again.
+///
+/// With --from, one member serves a snapshot or a past moment of an archive. Its files are encrypted with a
+/// key that is never stored. On a loopback address auth is turned off, so every user of this machine can read
+/// the keys.
 ///
 /// Every member gets the flags after --, such as --quota-backend-bytes=1000000. ETCD_* variables are not
 /// read.
@@ -62,9 +72,14 @@ pub(super) struct Dev {
     /// The least important lines that are logged.
     #[arg(long, value_name = "LEVEL", default_value = "error", value_parser = log_level())]
     log_level: LogLevel,
+    #[command(flatten)]
+    backup: BackupFlags,
     #[arg(last = true)]
     server_flags: Vec<String>,
 }
+
+/// The variable through which a member with a backup gets its encryption key.
+const KEY_VARIABLE: &str = "KELSON_DEV_KEY";
 
 /// How often to check whether any member still runs.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -78,7 +93,7 @@ fn log_level() -> impl TypedValueParser<Value = LogLevel> {
     })
 }
 
-pub(super) fn run(arguments: &Dev) -> Result<(), CommandError> {
+pub(super) fn run(arguments: &Dev, output: &mut dyn Write) -> Result<(), CommandError> {
     let Dev { witness, replicas, log_level, .. } = *arguments;
     let members = if witness && arguments.members.is_default() { 3 } else { arguments.members.value };
     let builder = arguments.server_flags.iter().fold(Cluster::builder(), Builder::flag);
@@ -89,7 +104,19 @@ pub(super) fn run(arguments: &Dev) -> Result<(), CommandError> {
     if witness {
         builder = builder.with_witness();
     }
-    serve(builder, log_level, witness, replicas).map_err(|error| match error.downcast_ref() {
+    if arguments.backup.is_given() {
+        if members + replicas > 1 {
+            return Err(CommandError::syntax(
+                "--from starts one member, so it excludes --members, --witness and --replicas",
+            ));
+        }
+        // SAFETY: the process has no other thread yet.
+        unsafe { std::env::set_var(KEY_VARIABLE, BASE64_STANDARD.encode(rand::random::<[u8; KEY_BYTES]>())) };
+        builder = builder.flag(format!(r#"--encryption-key-command=echo "${KEY_VARIABLE}""#));
+    }
+    let backup = arguments.backup.open(output)?;
+    output.flush()?;
+    serve(builder, backup, log_level, witness, replicas).map_err(|error| match error.downcast_ref() {
         Some(embed::Error::Invalid(cause)) => CommandError::syntax(cause),
         _ => CommandError::Failed(error.to_string()),
     })
@@ -97,6 +124,7 @@ pub(super) fn run(arguments: &Dev) -> Result<(), CommandError> {
 
 fn serve(
     builder: Builder,
+    backup: Option<Backup>,
     level: LogLevel,
     has_witness: bool,
     replicas: usize,
@@ -107,7 +135,10 @@ fn serve(
         // Before the directory exists, so that no signal can leave it behind. A closed terminal sends SIGHUP.
         let mut signals = Signals::listen()?;
         let mut hangup = signal(SignalKind::hangup())?;
-        let mut cluster = builder.start_with_replicas(replicas).await?;
+        let mut cluster = match backup {
+            Some(backup) => start_on(builder, &backup).await?,
+            None => builder.start_with_replicas(replicas).await?,
+        };
         // The cluster is useful even if the output fails, as it does once the terminal is closed.
         let _ = print(&banner(&cluster, has_witness, replicas));
         let lines = terminal::lines()?;
@@ -124,6 +155,18 @@ fn serve(
         let _ = print(&format!("\nStopped, and deleted {}.\n", directory.display()));
         Ok(())
     })
+}
+
+/// Starts the member of `builder` on the data of `backup`.
+async fn start_on(builder: Builder, backup: &Backup) -> Result<Cluster, embed::Error> {
+    let restore =
+        |config: &Config| backup.restore(config).map_err(|error| embed::Error::Member(error.to_string()));
+    let cluster = builder.start_prepared(&restore)?;
+    if backup.has_auth() && cluster.listens_on().is_loopback() {
+        cluster.disable_auth().await?;
+        let _ = print("Auth is turned off in this copy, so every user of this machine can read it.\n");
+    }
+    Ok(cluster)
 }
 
 /// Carries out the commands in `lines`. Resolves once every member has failed or has been removed, which a

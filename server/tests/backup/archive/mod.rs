@@ -12,6 +12,7 @@ mod isolation;
 mod manual;
 mod member;
 mod put_back;
+mod reading;
 mod reverted;
 mod s3;
 // The attribute lets clippy see that the functions for `on_each_provider!` are tests.

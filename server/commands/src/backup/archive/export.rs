@@ -37,6 +37,9 @@ pub struct Export {
     moment: Moment,
     #[command(flatten)]
     identity: Identity,
+    /// The timeline that the members write, which `kelson cluster restore` knows.
+    #[arg(long, hide = true, value_parser = |id: &str| u64::from_str_radix(id, 16))]
+    running_timeline: Option<u64>,
 }
 
 pub(super) fn run(arguments: &Export, output: &mut dyn Write) -> Result<(), CommandError> {
@@ -45,11 +48,12 @@ pub(super) fn run(arguments: &Export, output: &mut dyn Write) -> Result<(), Comm
     destination::check_new(path)?;
     let directory = path.parent().filter(|parent| *parent != Path::new(""));
     let mut file = SnapshotFile::create(path)?;
-    let source = Source::open(
+    let mut source = Source::open(
         &arguments.archive,
         &arguments.identity,
         directory.map_or(PathBuf::from("."), Path::to_owned),
     )?;
+    source.running = arguments.running_timeline;
     let restored = source.restore(target, &source::with_prefix(Vec::new()))?;
     let merge = &restored.merge;
     let write = |file: &mut SnapshotFile| {

@@ -2,9 +2,8 @@
 
 use std::io::Write;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use futures::StreamExt;
 use kelson_archive::catalog::Listing;
@@ -12,17 +11,13 @@ use kelson_archive::name::File;
 use kelson_archive::reader::ReadError;
 use kelson_archive::route::describe_gap;
 use kelson_archive::{name, time};
-use kelson_shared::base::escape::json_for_terminal;
-use kelson_shared::base::key_text::escape;
-use kelson_storage::archive::{Cause, Record, Records};
+use kelson_storage::archive::{Boundary, Cause, Record, Records};
 use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
-use serde_json::json;
 
-use super::source::{self, Archive, Period, Source};
+use super::source::{OwnArchive, Period, Source};
 use crate::backup::authors::Authors;
-use crate::backup::diff;
-use crate::backup::history_flags::HistoryFlags;
+use crate::backup::history::{Entry, HistoryFlags, Lister, Request};
 use crate::backup::kubernetes::deletions::Deletions;
 use crate::backup::kubernetes::value::Phase;
 use crate::common::output::{CommandError, say};
@@ -42,7 +37,7 @@ use crate::common::values::Format;
 #[derive(Args)]
 pub struct ListHistory {
     #[command(flatten)]
-    archive: Archive,
+    pub(super) archive: OwnArchive,
     #[command(flatten)]
     period: Period,
     #[command(flatten)]
@@ -56,36 +51,32 @@ pub struct ListHistory {
 /// A listing of changes in progress.
 struct History<'a> {
     source: &'a Source,
-    output: &'a mut dyn Write,
+    lister: Lister<'a>,
     filter: KeyFilter,
     times: RangeInclusive<u64>,
     authors: Authors,
-    is_json: bool,
-    shows_values: bool,
     /// Selects the changes to list, with `--deletions`.
     deletions: Option<Deletions>,
     /// The last base, with the later records replayed onto it. `None` if previous values are unknown or not
     /// needed.
     state: Option<Merge>,
-    changes: u64,
     unreadable_files: u64,
 }
 
 pub(super) fn run(arguments: &ListHistory, output: &mut dyn Write) -> Result<(), CommandError> {
     let flags = &arguments.history;
     let times = arguments.period.times()?;
-    let source = &Source::open(&arguments.archive, &arguments.identity, std::env::temp_dir())?;
+    let lister = Lister::new(flags, output)?;
+    let (selection, root) = (lister.selection.clone(), lister.root.clone());
+    let source = &Source::open(&arguments.archive.named()?, &arguments.identity, std::env::temp_dir())?;
     let mut history = History {
         source,
-        output,
-        filter: source::with_prefix(flags.prefix.clone().unwrap_or_default()),
+        lister,
+        filter: Arc::new(move |key, _| selection.has(&root, key)),
         times,
         authors: arguments.authors.clone(),
-        shows_values: flags.values,
-        is_json: flags.write_out == Format::Json,
         deletions: flags.deletions.then(Deletions::default),
         state: None,
-        changes: 0,
         unreadable_files: 0,
     };
     for listing in source.timelines() {
@@ -95,6 +86,7 @@ pub(super) fn run(arguments: &ListHistory, output: &mut dyn Write) -> Result<(),
             source.runtime.block_on(history.list_chain(listing, chain, needs_heading))?;
         }
     }
+    let count = history.lister.finish()?;
     if let Some(warning) = history.deletions.as_ref().and_then(Deletions::warning) {
         history.print_to_stderr(warning)?;
     }
@@ -102,7 +94,11 @@ pub(super) fn run(arguments: &ListHistory, output: &mut dyn Write) -> Result<(),
     // nothing has happened.
     let ends = source.timelines().flat_map(Listing::ends);
     let coverage = match ends.max_by_key(|end| end.time_ms) {
-        Some(end) if end.time_ms > *history.times.end() => String::new(),
+        Some(end)
+            if end.time_ms > *history.times.end() || end.revision >= *history.lister.revisions.end() =>
+        {
+            String::new()
+        }
         Some(end) => format!(
             "; the archive ends at revision {} ({}), and later changes are not in it yet",
             end.revision,
@@ -110,7 +106,7 @@ pub(super) fn run(arguments: &ListHistory, output: &mut dyn Write) -> Result<(),
         ),
         None => "; the archive holds no changes yet".to_owned(),
     };
-    history.print_to_stderr(&format!("changes listed: {}{coverage}", history.changes))?;
+    history.print_to_stderr(&format!("{count}{coverage}"))?;
     match history.unreadable_files {
         0 => Ok(()),
         files => {
@@ -135,7 +131,7 @@ fn segments_since_base(listing: &Listing, mut link: usize) -> Vec<usize> {
 }
 
 impl History<'_> {
-    /// Lists the changes of `chain` that fall between `--since` and `--until`.
+    /// Lists the changes of `chain` that the times and the revisions select.
     ///
     /// `chain` holds consecutive segments, oldest first, as indexes into `listing.links`.
     async fn list_chain(
@@ -145,13 +141,13 @@ impl History<'_> {
         needs_heading: bool,
     ) -> Result<(), CommandError> {
         if let Some((before, after)) = listing.gap_before(chain[0])
-            && self.overlaps(before.time_ms, after.time_ms)
+            && self.overlaps(before, after)
         {
             self.print_to_stderr(&format!("warning: {}", describe_gap(listing.id, (before, after))))?;
         }
         let is_wanted = |link: &usize| {
             let span = &listing.links[*link].span;
-            self.overlaps(span.from.time_ms, span.to.time_ms)
+            self.overlaps(span.from, span.to)
         };
         let first = chain.iter().position(is_wanted);
         let last = chain.iter().rposition(is_wanted);
@@ -173,7 +169,8 @@ impl History<'_> {
     /// JSON and `--values` show previous values, and `--deletions` reads in them whether an object was marked
     /// already.
     fn needs_previous_values(&self) -> bool {
-        self.is_json || self.shows_values || self.deletions.is_some()
+        let flags = self.lister.flags;
+        (flags.write_out == Format::Json && !flags.summary) || flags.values || flags.deletions
     }
 
     /// Discards what is known about previous values, because the next record does not continue the earlier
@@ -183,9 +180,13 @@ impl History<'_> {
         self.deletions.iter_mut().for_each(Deletions::restart);
     }
 
-    /// Whether any time in `from_ms..=to_ms` is to be listed.
-    fn overlaps(&self, from_ms: u64, to_ms: u64) -> bool {
-        from_ms <= *self.times.end() && *self.times.start() <= to_ms
+    /// Whether a change between the boundaries `from` and `to` can be listed.
+    fn overlaps(&self, from: Boundary, to: Boundary) -> bool {
+        let (times, revisions) = (&self.times, &self.lister.revisions);
+        from.time_ms <= *times.end()
+            && *times.start() <= to.time_ms
+            && from.revision < *revisions.end()
+            && *revisions.start() <= to.revision
     }
 
     /// Applies the segments at `replayed_segments` without printing them, and then lists the segments at
@@ -233,8 +234,10 @@ impl History<'_> {
             let Some(record) = self.tolerate_damage(record.map_err(|why| ReadError::of(file, why)))? else {
                 break;
             };
-            let is_listed =
-                is_listed && self.times.contains(&record.time_ms) && self.authors.has(&record.user);
+            let is_listed = is_listed
+                && self.times.contains(&record.time_ms)
+                && self.lister.revisions.contains(&record.revision)
+                && self.authors.has(&record.user);
             for kv in record.kvs.iter().filter_map(|kv| KeyValue::decode(kv)) {
                 if self.selects(&record, &kv)? && is_listed {
                     self.print(file, &header, &record, &kv)?;
@@ -252,8 +255,8 @@ impl History<'_> {
         Ok(())
     }
 
-    /// Whether `--prefix` and `--deletions` select the change `kv` of `record`. It must be called with every
-    /// change, in order.
+    /// Whether the flags for keys and `--deletions` select the change `kv` of `record`. It must be called
+    /// with every change, in order.
     fn selects(&mut self, record: &Record, kv: &KeyValue<'_>) -> Result<bool, CommandError> {
         if !(self.filter)(kv.key, record.revision) {
             return Ok(false);
@@ -288,15 +291,8 @@ impl History<'_> {
         record: &Record,
         kv: &KeyValue<'_>,
     ) -> Result<(), CommandError> {
-        let time = time::format(record.time_ms);
-        let revision = record.revision;
         let member =
             header.member_name(record.origin).map_or_else(|| format!("{:x}", record.origin), str::to_owned);
-        let kind = match kv.version {
-            0 => "DELETE",
-            1 => "CREATE",
-            _ => "UPDATE",
-        };
         let cause = match record.cause() {
             Cause::Put => "put",
             Cause::Delete => "delete",
@@ -304,26 +300,21 @@ impl History<'_> {
             Cause::LeaseExpiry => "lease-expiry",
             _ => "txn",
         };
-        self.changes += 1;
         let previous = self.previous_value(record, kv.key)?;
-        if !self.is_json {
-            // Escaped, so that no key or name can forge a line or control the terminal.
-            let [key, user, member] =
-                [kv.key, Authors::shown(&record.user).as_bytes(), member.as_bytes()].map(escape);
-            writeln!(self.output, "{time}\t{revision}\t{kind}\t{key}\t{user}\t{member}\t{cause}")?;
-            if self.shows_values {
-                let value = (kv.version != 0).then_some(kv.value);
-                write!(self.output, "{}", diff::render(previous.as_deref(), value))?;
-            }
-            return Ok(());
-        }
-        let line = json!({
-            "timeline": name::directory(file.content.timeline()), "time": time, "revision": revision, "type": kind,
-            "key": BASE64_STANDARD.encode(kv.key), "value": BASE64_STANDARD.encode(kv.value),
-            "previous_value": previous.map(|previous| BASE64_STANDARD.encode(previous)),
-            "version": kv.version, "lease": kv.lease, "user": record.user, "member": member, "cause": cause,
-        });
-        Ok(writeln!(self.output, "{}", json_for_terminal(&line.to_string()))?)
+        let request = Request {
+            timeline: file.content.timeline(),
+            time_ms: record.time_ms,
+            user: &record.user,
+            member: &member,
+            cause,
+        };
+        let entry = Entry {
+            revision: record.revision,
+            kv: *kv,
+            previous: previous.as_deref(),
+            request: Some(request),
+        };
+        Ok(self.lister.list(&entry)?)
     }
 
     /// Reports a damaged file and goes on without it, and without previous values until the next base.
@@ -341,7 +332,7 @@ impl History<'_> {
 
     /// Prints a line to standard error, in order with the output.
     fn print_to_stderr(&mut self, line: &str) -> Result<(), CommandError> {
-        self.output.flush()?;
+        self.lister.output.flush()?;
         say(&format!("{line}\n"));
         Ok(())
     }

@@ -10,7 +10,7 @@ use kelson_archive::{name, time};
 use kelson_shared::status::units::bytes;
 use serde_json::json;
 
-use super::source::{Archive, Source};
+use super::source::{OwnArchive, Source};
 use crate::common::output::CommandError;
 use crate::common::secrets::Identity;
 use crate::common::syntax::ignored;
@@ -24,7 +24,7 @@ use crate::common::values::Format;
 #[command(arg = ignored("identity"))]
 pub struct List {
     #[command(flatten)]
-    archive: Archive,
+    pub(super) archive: OwnArchive,
     /// Output format. json has one object per timeline and line.
     #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
     #[arg(value_parser = Format::among(&[Format::Simple, Format::Json]))]
@@ -32,7 +32,7 @@ pub struct List {
 }
 
 pub(super) fn run(arguments: &List, output: &mut dyn Write) -> Result<(), CommandError> {
-    let source = Source::open(&arguments.archive, &Identity::default(), std::env::temp_dir())?;
+    let source = Source::open(&arguments.archive.named()?, &Identity::default(), std::env::temp_dir())?;
     for listing in source.timelines() {
         let id = name::directory(listing.id);
         let ranges = listing.ranges();

@@ -19,8 +19,11 @@ use kelson_shared::base::runtime::Runtime;
 use kelson_shared::base::write_behind::write_behind;
 use kelson_shared::config::archive::Location;
 use kelson_shared::config::flags::quantity;
-use kelson_storage::etcd::{Database, KeyFilter};
+use kelson_storage::archive::Boundary;
+use kelson_storage::etcd::{Database, KeyFilter, Merge};
 
+use crate::backup::put_back::Position;
+use crate::common::cluster_directory::ARCHIVE_VARIABLE;
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
 use crate::common::secrets::Identity;
@@ -34,11 +37,32 @@ pub(in crate::backup) struct Archive {
     pub timeline: Option<String>,
 }
 
+/// As [`Archive`], for a command that can take the URL from the cluster directory.
+#[derive(Args)]
+pub(super) struct OwnArchive {
+    pub url: Option<String>,
+    /// Only the timelines whose id begins with this.
+    #[arg(long, value_name = "ID")]
+    timeline: Option<String>,
+}
+
+impl OwnArchive {
+    pub(super) fn named(&self) -> Result<Archive, CommandError> {
+        let of_directory = || std::env::var(ARCHIVE_VARIABLE).ok().filter(|url| !url.is_empty());
+        let url = self.url.clone().or_else(of_directory).ok_or_else(|| {
+            CommandError::syntax(
+                "it requires URL, or a cluster directory with an archive; there, run `. ./cluster.env`",
+            )
+        })?;
+        Ok(Archive { url, timeline: self.timeline.clone() })
+    }
+}
+
 /// The flags that select one moment.
 #[derive(Args)]
 pub(super) struct Moment {
     /// A time, such as 2026-03-08T09:02:10Z or '10m ago', or `latest`. Changes at that time are included.
-    /// --timeline is required if several timelines have that moment.
+    /// If several timelines have that moment, --timeline or the running cluster chooses.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<Target>,
     /// A revision instead.
@@ -77,6 +101,10 @@ impl Period {
         }
     }
 
+    pub(super) fn has_end(&self) -> bool {
+        self.until.is_some()
+    }
+
     /// Whether the period moves with the clock.
     pub(super) fn is_relative(&self) -> bool {
         self.since.iter().chain(&self.until).any(|time| time.is_relative)
@@ -103,6 +131,12 @@ pub(super) struct Source {
     /// The value of `--timeline`.
     pub selector: String,
     pub runtime: Runtime,
+    /// The timeline of the running cluster, if it is known.
+    pub running: Option<u64>,
+    /// Whether the catalog has only the last segments of that timeline.
+    pub is_partial: bool,
+    bucket: Arc<ObjectBucket>,
+    location: Location,
 }
 
 impl Source {
@@ -112,50 +146,84 @@ impl Source {
         identity: &Identity,
         scratch: PathBuf,
     ) -> Result<Self, CommandError> {
+        let mut source = Self::unlisted(archive, identity, scratch)?;
+        source.list()?;
+        Ok(source)
+    }
+
+    /// As [`Self::open`], with an empty catalog.
+    pub(super) fn unlisted(
+        archive: &Archive,
+        identity: &Identity,
+        scratch: PathBuf,
+    ) -> Result<Self, CommandError> {
         let location = location(&archive.url)?;
-        let cannot_list = |error| CommandError::Failed(format!("cannot list {location}: {error}"));
         let identities = identity.load()?;
         let runtime = Runtime::new()?;
-        let bucket = Arc::new(
-            ObjectBucket::open(&location, User::Tool(warn_of_retry), Vec::new()).map_err(cannot_list)?,
-        );
+        let bucket = ObjectBucket::open(&location, User::Tool(warn_of_retry), Vec::new());
+        let bucket = Arc::new(bucket.map_err(|error| cannot_list(&location, &error))?);
         if let Some(remark) = bucket.ignored_credentials() {
             say(&format!("warning: {remark}\n"));
         }
+        Ok(Self {
+            reader: Reader { bucket: bucket.clone(), identities, scratch },
+            catalog: Catalog::default(),
+            selector: archive.timeline.clone().unwrap_or_default(),
+            runtime,
+            running: None,
+            is_partial: false,
+            bucket,
+            location,
+        })
+    }
+
+    /// Lists the whole archive.
+    pub(super) fn list(&mut self) -> Result<(), CommandError> {
         let spinner = progress::spinner("listing");
-        let catalog = runtime.block_on(Catalog::list(&*bucket, None)).map_err(cannot_list)?;
+        let catalog = self.runtime.block_on(Catalog::list(&*self.bucket, None));
+        let catalog = catalog.map_err(|error| cannot_list(&self.location, &error))?;
         drop(spinner);
         let (count, first_names) = &catalog.unknown;
-        if *count > 0 {
+        if *count > self.catalog.unknown.0 {
             let names = printable(&first_names.join(", "));
             say(&format!(
                 "warning: ignoring {count} files that are foreign or of a later release: {names}\n"
             ));
         }
-        if catalog.timelines.is_empty() {
-            return Err(CommandError::Failed(format!("there is no archive at {location}")));
+        (self.catalog, self.is_partial) = (catalog, false);
+        if self.catalog.timelines.is_empty() {
+            return Err(CommandError::Failed(format!("there is no archive at {}", self.location)));
         }
-        let source = Self {
-            reader: Reader { bucket, identities, scratch },
-            catalog,
-            selector: archive.timeline.clone().unwrap_or_default(),
-            runtime,
-        };
-        if source.timelines().next().is_none() {
-            let selector = &source.selector;
+        if self.timelines().next().is_none() {
+            let selector = &self.selector;
             return Err(CommandError::Failed(format!(
                 "there is no timeline {selector:?}; `kelson archive list` shows those that exist"
             )));
         }
-        Ok(source)
+        Ok(())
     }
 
-    /// Lists the archive again.
-    pub(super) fn refresh(&mut self) -> Result<(), CommandError> {
-        let listing = self.runtime.block_on(Catalog::list(&*self.reader.bucket, None));
-        self.catalog =
-            listing.map_err(|error| CommandError::Failed(format!("cannot list the archive: {error}")))?;
+    /// Lists the timeline of the cluster at `position` back to a boundary that `is_early` accepts, or else
+    /// the whole archive.
+    pub(super) fn list_end(
+        &mut self,
+        position: Position,
+        is_early: impl Fn(Boundary) -> bool,
+    ) -> Result<(), CommandError> {
+        if !selects(&self.selector, &name::directory(position.timeline)) {
+            return self.list();
+        }
+        let listing = Catalog::list_end(&self.bucket, position.timeline, position.index, is_early);
+        match self.runtime.block_on(listing).map_err(|error| cannot_list(&self.location, &error))? {
+            Some(catalog) => (self.catalog, self.is_partial) = (catalog, true),
+            None => self.list()?,
+        }
         Ok(())
+    }
+
+    /// Returns the timeline to choose if several have what the user asks for, and `--timeline` does not say.
+    pub(super) fn preferred(&self) -> Option<u64> {
+        self.running.filter(|timeline| self.selector.is_empty() && self.catalog.is_trusted(*timeline))
     }
 
     /// Returns the timelines that `--timeline` selects, or selects a part of.
@@ -174,9 +242,22 @@ impl Source {
 
     /// Returns the state of the keys that `filter` selects at `target`.
     pub(super) fn restore(&self, target: Target, filter: &KeyFilter) -> Result<Restored, CommandError> {
-        self.check_rivals(target)?;
+        self.restore_until(target, filter, &mut |_| false)
+    }
+
+    /// As [`Self::restore`], but stops as soon as the state `is_complete`.
+    pub(super) fn restore_until(
+        &self,
+        target: Target,
+        filter: &KeyFilter,
+        is_complete: &mut dyn FnMut(&Merge) -> bool,
+    ) -> Result<Restored, CommandError> {
+        let preferred = self.preferred().map(name::directory);
+        let preferred = preferred.filter(|id| Route::find(&self.catalog, id, target).is_ok());
+        let selector = preferred.as_ref().unwrap_or(&self.selector);
+        self.check_rivals(selector, target)?;
         let bar = |bytes| progress::bar("merging", bytes);
-        let restoring = self.reader.restore(&self.catalog, &self.selector, target, filter, bar);
+        let restoring = self.reader.restore_until(&self.catalog, selector, target, filter, is_complete, bar);
         let restored = self.runtime.block_on(restoring)?;
         for warning in &restored.warnings {
             say(&format!("warning: {warning}; other files have made up for it\n"));
@@ -197,9 +278,9 @@ impl Source {
 
     /// Warns of other timelines that cover `target` but have no base for it. Refuses to restore the latest
     /// moment if one of those timelines is newer.
-    fn check_rivals(&self, target: Target) -> Result<(), CommandError> {
-        let route = Route::find(&self.catalog, &self.selector, target)?;
-        for Rival { id, end } in route.rivals(&self.catalog, &self.selector, target) {
+    fn check_rivals(&self, selector: &str, target: Target) -> Result<(), CommandError> {
+        let route = Route::find(&self.catalog, selector, target)?;
+        for Rival { id, end } in route.rivals(&self.catalog, selector, target) {
             let until = time::format(end.time_ms);
             let revision = end.revision;
             let rival = format!(
@@ -248,6 +329,10 @@ pub(in crate::backup) fn snapshot(
 /// Parses the operand. clap does not, because its error would quote a URL that may have credentials.
 pub(super) fn location(url: &str) -> Result<Location, CommandError> {
     Location::parse(url).map_err(|why| CommandError::Syntax(format!("invalid URL: {why}")))
+}
+
+fn cannot_list(location: &Location, error: &std::io::Error) -> CommandError {
+    CommandError::Failed(format!("cannot list {location}: {error}"))
 }
 
 fn warn_of_retry(cause: &str) {

@@ -18,7 +18,7 @@ use kelson_storage::archive::Records;
 use kelson_storage::etcd::{KeyFilter, Merge};
 
 use super::list;
-use super::source::{self, Archive, Source};
+use super::source::{self, OwnArchive, Source};
 use crate::common::output::CommandError;
 use crate::common::progress;
 use crate::common::secrets::Identity;
@@ -30,7 +30,7 @@ use crate::common::secrets::Identity;
 #[derive(Args)]
 pub struct Verify {
     #[command(flatten)]
-    archive: Archive,
+    pub(super) archive: OwnArchive,
     #[command(flatten)]
     identity: Identity,
     /// Exit 0 despite a gap between these two times, such as the one that a crash of all members
@@ -56,7 +56,7 @@ struct Check<'a> {
 }
 
 pub(super) fn run(arguments: &Verify, output: &mut dyn Write) -> Result<(), CommandError> {
-    let source = Source::open(&arguments.archive, &arguments.identity, std::env::temp_dir())?;
+    let source = Source::open(&arguments.archive.named()?, &arguments.identity, std::env::temp_dir())?;
     let mut is_sound = true;
     for listing in source.timelines() {
         let mut check = Check {

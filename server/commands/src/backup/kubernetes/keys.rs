@@ -4,7 +4,9 @@
 //! `GROUP/PLURAL/NAME` is in no namespace, whatever its plural.
 
 use clap::Args;
+use kelson_shared::base::key_text::escape;
 
+use super::schema;
 use crate::common::values::{self, KeyBytes};
 
 /// The flag that names the [`Root`].
@@ -28,6 +30,15 @@ pub(crate) const ACCOUNTS: &[u8] = b"serviceaccounts/";
 pub(crate) const CLAIMS: &[u8] = b"persistentvolumeclaims/";
 pub(crate) const VOLUMES: &[u8] = b"persistentvolumes/";
 
+/// The resources whose part of a key is not their plural.
+const IRREGULAR: [(&str, &str); 5] = [
+    ("controllers", "replicationcontrollers"),
+    ("ingress", "ingresses"),
+    ("minions", "nodes"),
+    ("services/endpoints", "endpoints"),
+    ("services/specs", "services"),
+];
+
 /// The two prefixes of an OpenShift cluster: kube-apiserver's, and that of OpenShift's own API servers, whose
 /// objects lie in the same namespaces.
 const OPENSHIFT: [&[u8]; 2] = [b"/kubernetes.io/", b"/openshift.io/"];
@@ -45,7 +56,7 @@ impl Root {
         Self::new(flag.etcd_prefix.clone().unwrap_or_else(|| b"/registry".to_vec()))
     }
 
-    pub(super) fn new(mut prefix: Vec<u8>) -> Self {
+    pub(crate) fn new(mut prefix: Vec<u8>) -> Self {
         if !prefix.ends_with(b"/") {
             prefix.push(b'/');
         }
@@ -77,6 +88,27 @@ impl Root {
             true => &key[..after_part(key, first)],
             false => &key[..first],
         }
+    }
+
+    /// Returns kubectl's name for the resource of `key`, such as `deployments.apps`, if it has one.
+    pub(crate) fn resource_name(&self, key: &[u8]) -> Option<String> {
+        let part = escape(self.strip(self.resource_of(key))?.strip_suffix(b"/")?);
+        let irregular = IRREGULAR.iter().find(|(stored, _)| *stored == part);
+        let plural = irregular.map_or(&*part, |(_, plural)| plural);
+        Some(match plural.split_once('/') {
+            Some((group, plural)) => format!("{plural}.{group}"),
+            None => schema::qualified(plural).unwrap_or(plural).to_owned(),
+        })
+    }
+
+    /// Returns kubectl's name for the object at `key`, such as `deployments.apps shop/web`.
+    pub(crate) fn object_name(&self, key: &[u8]) -> Option<String> {
+        Some(format!("{} {}", self.resource_name(key)?, escape(&key[self.resource_of(key).len()..])))
+    }
+
+    /// Whether `key` is one of those that kube-apiserver writes with a lease, and needs only for a while.
+    pub(crate) fn is_transient(&self, key: &[u8]) -> bool {
+        [EVENTS, b"masterleases/", b"peerserverleases/"].iter().any(|resource| self.belongs_to(key, resource))
     }
 
     pub(crate) fn is_namespace(&self, key: &[u8]) -> bool {

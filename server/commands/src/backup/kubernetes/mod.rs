@@ -4,7 +4,9 @@ mod compression;
 pub(crate) mod deletions;
 pub(crate) mod keys;
 pub(crate) mod kinds;
+pub(crate) mod object;
 pub(crate) mod references;
+mod schema;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::{Value, json};
 
+use super::object::Secrecy;
 use super::references::{Dependency, Metadata, RunningPod};
 use super::value::{Form, Phase};
 
@@ -23,7 +24,11 @@ pub fn check_value(bytes: &[u8]) {
         Metadata::of(&value);
         Dependency::of_volume(&value);
         RunningPod::of(&value);
+        Secrecy::default().describe(b"", &value);
     }
+    let pod = [field(1, b"v1"), field(2, b"Pod")].concat();
+    Secrecy::default()
+        .describe(b"", &[b"k8s\0".to_vec(), field(1, &pod), field(2, &field(2, bytes))].concat());
     if let Ok(parsed) = serde_json::from_slice::<Value>(bytes) {
         if let Form::Plain(version) = Form::of(bytes) {
             assert_eq!(parsed["apiVersion"].as_str().map(str::as_bytes), Some(&version[..]));
@@ -72,7 +77,8 @@ pub(super) fn json(version: &str, is_marked: bool, content: &[u8]) -> Vec<u8> {
     object.to_string().into_bytes()
 }
 
-fn field(number: u32, content: &[u8]) -> Vec<u8> {
+/// Returns a length-delimited field of protobuf.
+pub(crate) fn field(number: u32, content: &[u8]) -> Vec<u8> {
     let mut field = Vec::new();
     encode_key(number, WireType::LengthDelimited, &mut field);
     encode_varint(content.len() as u64, &mut field);

@@ -37,6 +37,21 @@ fn a_key_names_its_resource_its_namespace_and_its_definition() {
 }
 
 #[test]
+fn an_object_has_the_name_that_kubectl_uses() {
+    let name = |key: &str| Root::new(b"/r".to_vec()).object_name(key.as_bytes());
+    for (key, expected) in [
+        ("/r/deployments/shop/web", "deployments.apps shop/web"),
+        ("/r/services/specs/shop/web", "services shop/web"),
+        ("/r/ingress/shop/web", "ingresses.networking.k8s.io shop/web"),
+        ("/r/minions/n\x1b", "nodes n\\x1b"),
+        ("/r/example.com/widgets/shop/w", "widgets.example.com shop/w"),
+    ] {
+        assert_eq!(name(key).as_deref(), Some(expected));
+    }
+    assert_eq!([name("/r/health"), name("/other/pods/shop/a")], [None, None]);
+}
+
+#[test]
 fn both_prefixes_of_openshift_have_objects_of_its_namespaces() {
     for prefix in ["/kubernetes.io", "/openshift.io"] {
         let root = Root::new(prefix.into());

@@ -20,7 +20,7 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 const KEY_NAME_BYTES_MAX: usize = 256;
 
 /// How its values begin in protobuf, and in self-described CBOR (RFC 8949).
-const PROTOBUF: &[u8] = b"k8s\0";
+pub(super) const PROTOBUF: &[u8] = b"k8s\0";
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
 
 /// How its values begin in JSON: custom objects have sorted fields, and the others begin with their kind.
@@ -153,6 +153,26 @@ pub(crate) fn stored_versions(value: &[u8]) -> BTreeSet<Vec<u8>> {
     let definition = json_object::<Definition>(value);
     let versions = definition.into_iter().flat_map(|definition| definition.status.stored_versions);
     versions.map(String::into_bytes).collect()
+}
+
+/// Returns the kind of the object in `value`, such as `Secret`.
+pub(super) fn kind(value: &[u8]) -> Option<String> {
+    #[derive(Message)]
+    struct Envelope {
+        #[prost(message, tag = "1")]
+        type_meta: Option<TypeMeta>,
+    }
+    #[derive(Message, Deserialize)]
+    struct TypeMeta {
+        #[prost(string, tag = "2")]
+        kind: String,
+    }
+    let value = &*inflated(value);
+    let type_meta = match value.strip_prefix(PROTOBUF) {
+        Some(envelope) => Envelope::decode(envelope).ok()?.type_meta,
+        None => json_object(value),
+    };
+    Some(type_meta?.kind)
 }
 
 fn protobuf_version(envelope: &[u8]) -> Option<Vec<u8>> {

@@ -1,16 +1,28 @@
 //! [`Cluster`]: the reads and guarded writes of `put-back` and `undo`, as an ordinary client of Kelson or
 //! etcd.
 
+use std::cell::OnceCell;
+use std::time::Duration;
+
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use kelson_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kelson_proto::etcdserverpb::request_op::Request;
 use kelson_proto::etcdserverpb::response_op::Response;
+use kelson_proto::etcdserverpb::watch_client::WatchClient;
+use kelson_proto::etcdserverpb::watch_request::RequestUnion;
 use kelson_proto::etcdserverpb::{self as pb};
+use kelson_proto::mvccpb;
+use kelson_shared::config::urls::Url;
+use kelson_shared::rpc::client::Access;
+use kelson_shared::status::report::Report;
 use kelson_storage::key_value::KeyValue;
+use prost::Message;
 use tonic::Code;
 
 use crate::common::blocking::Blocking;
 use crate::common::output::CommandError;
+use crate::diagnosis::status::client::{Reports, parse};
 
 /// Most keys in one transaction. Source: the default of `--max-txn-ops`.
 const KEYS_MAX: usize = 128;
@@ -24,12 +36,21 @@ const BYTES_MAX: usize = 1024 * 1024;
 /// Largest response that is read, in bytes: [`KEYS_MAX`] values of the default maximum size.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
+/// Time limit of a request that only saves time, or that only Kelson serves.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Most bytes of recent changes that are read. They are kept in memory.
+const RECENT_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// Why a call to the cluster has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     /// The user lacks the permission for a key.
     #[error("{0}")]
     Denied(String),
+    /// The database or a prefix has reached its quota.
+    #[error("{0}")]
+    Full(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -54,6 +75,8 @@ pub(super) enum Batch<T> {
 
 /// What the cluster holds under a key.
 pub(super) struct Record {
+    /// All fields, as `mvccpb.KeyValue`.
+    pub encoded: Bytes,
     pub value: Bytes,
     pub lease: i64,
     pub create_revision: i64,
@@ -65,6 +88,8 @@ pub(super) struct GuardedWrite {
     pub key: Bytes,
     /// `None` deletes the key.
     pub value: Option<Bytes>,
+    /// The lease of a put; 0 for none.
+    pub lease: i64,
     /// The mod revision that the key must have; 0 if the key must not exist.
     pub mod_revision: i64,
 }
@@ -74,15 +99,98 @@ pub(super) fn revision_of(txn: &pb::TxnResponse) -> u64 {
     (txn.header.as_ref()).map_or(0, |header| header.revision.cast_unsigned())
 }
 
+/// Where a running cluster is in its archive.
+#[derive(Clone, Copy)]
+pub(crate) struct Position {
+    pub timeline: u64,
+    /// The index of the last applied log entry.
+    pub index: u64,
+    /// The revision of the last compaction.
+    pub compacted: u64,
+}
+
 /// A connection, and the limits of a transaction that the member has accepted so far.
 pub(crate) struct Cluster {
     client: Blocking,
     keys_max: usize,
+    report: OnceCell<Option<Report>>,
 }
 
 impl Cluster {
     pub(crate) fn new(client: Blocking) -> Self {
-        Self { client, keys_max: KEYS_MAX }
+        Self { client, keys_max: KEYS_MAX, report: OnceCell::new() }
+    }
+
+    pub(super) fn url(&self) -> &Url {
+        &self.client.url
+    }
+
+    /// Returns the member's status report. etcd has none, and only a user with the root role gets it.
+    fn report(&self) -> Option<&Report> {
+        let fetch = || {
+            let reports =
+                Reports::new(&Access { timeout: OPTIONAL_TIMEOUT, ..(*self.client.access).clone() }).ok()?;
+            parse(&self.client.block_on(reports.of(self.url(), "")).ok()?).ok()
+        };
+        self.report.get_or_init(fetch).as_ref()
+    }
+
+    /// Returns the cluster's place in its archive, if it tells that.
+    pub(crate) fn position(&self) -> Option<Position> {
+        let report = self.report()?;
+        Some(Position {
+            timeline: u64::from_str_radix(report.archive.as_ref()?.timeline.as_ref()?, 16).ok()?,
+            index: report.members.iter().find(|member| member.id == report.member_id)?.applied_index?,
+            compacted: report.compact_revision,
+        })
+    }
+
+    /// Whether the cluster is known to free the space of deleted keys by itself.
+    pub(super) fn compacts_near_quota(&self) -> bool {
+        self.report().is_some_and(|report| report.quotas.compacts_near_quota)
+    }
+
+    /// Whether the lease `id` is alive.
+    pub(super) fn has_lease(&mut self, id: i64) -> Result<bool, CommandError> {
+        let lease = self.client.change(async |client| {
+            client
+                .lease()
+                .lease_time_to_live(client.request(pb::LeaseTimeToLiveRequest { id, keys: false }))
+                .await
+        });
+        Ok(lease.map_err(|failure| self.client.failure(&failure.status))?.ttl >= 0)
+    }
+
+    /// Returns the changes of the revisions `first` to at least `last`. Returns `None` if they are compacted,
+    /// are too large, or cannot be read.
+    pub(crate) fn changes(&self, first: u64, last: u64) -> Option<Vec<mvccpb::KeyValue>> {
+        let all = Bytes::from_static(b"\0");
+        let create = pb::WatchCreateRequest {
+            key: all.clone(),
+            range_end: all,
+            start_revision: first.cast_signed(),
+            ..Default::default()
+        };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let watching = async {
+            let mut watch =
+                WatchClient::new(self.client.channel()).max_decoding_message_size(RECENT_BYTES_MAX);
+            let requests = self.client.request(stream::iter([request]).chain(stream::pending()));
+            let mut responses = watch.watch(requests).await.ok()?.into_inner();
+            let (mut changes, mut bytes) = (Vec::<mvccpb::KeyValue>::new(), 0);
+            while changes.last().is_none_or(|kv| kv.mod_revision.cast_unsigned() < last) {
+                let response = responses.message().await.ok()??;
+                bytes += response.encoded_len();
+                if response.canceled || bytes > RECENT_BYTES_MAX {
+                    return None;
+                }
+                for event in response.events {
+                    changes.push(mvccpb::Event::decode(event).ok()?.kv?);
+                }
+            }
+            Some(changes)
+        };
+        self.client.block_on(async { tokio::time::timeout(OPTIONAL_TIMEOUT, watching).await.ok()? })
     }
 
     /// Returns how many of the next items, whose sizes are `bytes`, go into one transaction.
@@ -112,9 +220,22 @@ impl Cluster {
 
     /// Returns one item for each of `keys`: its record, or `None` if the key does not exist.
     pub(super) fn get(&mut self, keys: Vec<Bytes>) -> Result<Batch<Vec<Option<Record>>>, CallError> {
+        self.get_at(keys.into_iter().map(|key| (key, 0)).collect())
+    }
+
+    /// As [`Self::get`], with a revision for each key. 0 is the newest.
+    pub(super) fn get_at(
+        &mut self,
+        keys: Vec<(Bytes, u64)>,
+    ) -> Result<Batch<Vec<Option<Record>>>, CallError> {
         let count = keys.len();
-        let ranges =
-            keys.into_iter().map(|key| Request::RequestRange(pb::RangeRequest { key, ..Default::default() }));
+        let ranges = keys.into_iter().map(|(key, revision)| {
+            Request::RequestRange(pb::RangeRequest {
+                key,
+                revision: revision.cast_signed(),
+                ..Default::default()
+            })
+        });
         let Batch::Done(txn) = self.txn(Vec::new(), ranges.collect())? else {
             return Ok(Batch::TooLarge);
         };
@@ -154,6 +275,7 @@ impl Cluster {
         };
         let kv = KeyValue::decode(encoded_kv).ok_or_else(|| self.malformed_response())?;
         Ok(Some(Record {
+            encoded: encoded_kv.clone(),
             value: encoded_kv.slice_ref(kv.value),
             lease: kv.lease,
             create_revision: kv.create_revision,
@@ -168,7 +290,7 @@ impl Cluster {
     /// Makes all `writes` in one transaction. Its `succeeded` is false if one of the keys has changed.
     pub(super) fn write(&mut self, writes: Vec<GuardedWrite>) -> Result<Batch<pb::TxnResponse>, CallError> {
         let guarded = writes.into_iter().map(|write| {
-            let GuardedWrite { key, value, mod_revision } = write;
+            let GuardedWrite { key, value, lease, mod_revision } = write;
             let compare = pb::Compare {
                 result: CompareResult::Equal.into(),
                 target: CompareTarget::Mod.into(),
@@ -177,7 +299,9 @@ impl Cluster {
                 ..Default::default()
             };
             let request = match value {
-                Some(value) => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
+                Some(value) => {
+                    Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
+                }
                 None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
             };
             (compare, request)
@@ -274,12 +398,15 @@ impl Cluster {
         let is_too_large = |text: &str| {
             ["too many operations", "too large", "larger than max"].iter().any(|part| text.contains(part))
         };
+        let is_full =
+            |text: &str| ["space exceeded", "quota exceeded"].iter().any(|part| text.contains(part));
         match result.map_err(|failure| failure.status) {
             Ok(response) => Ok(Batch::Done(response)),
             Err(status) if operations > 1 && is_too_large(status.message()) => {
                 self.keys_max = operations / 2;
                 Ok(Batch::TooLarge)
             }
+            Err(status) if is_full(status.message()) => Err(CallError::Full(self.client.failure(&status))),
             Err(status) if status.code() == Code::PermissionDenied => {
                 Err(CallError::Denied(self.client.failure(&status)))
             }

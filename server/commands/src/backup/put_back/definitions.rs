@@ -9,18 +9,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kelson_shared::base::key_text::escape;
-use kelson_storage::etcd::Merge;
 
 use super::cluster::{CallError, Cluster};
 use super::findings::Findings;
-use super::plan::{Action, Step, value_of};
+use super::plan::{Action, Step, Values, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::value::{Form, Phase, defined_versions, stored_versions};
 use crate::common::output::CommandError;
 
 /// Checks the custom objects that `steps` write, and the objects in the cluster whose CRD they replace.
 pub(super) fn check(
-    merge: &Merge,
+    values: &dyn Values,
     steps: &[Step],
     root: &Root,
     cluster: &mut Cluster,
@@ -29,9 +28,9 @@ pub(super) fn check(
     let keep = findings.keep;
     let written_keys: BTreeSet<_> =
         steps.iter().filter(|step| step.writes()).map(|step| &step.key[..]).collect();
-    for (definition, versions) in written_versions(merge, &written_keys, root)? {
+    for (definition, versions) in written_versions(values, &written_keys, root)? {
         let value = match written_keys.contains(&definition[..]) {
-            true => Some(value_of(merge, &definition)?),
+            true => Some(value_of(values, &definition)?),
             false => match cluster.value(&definition) {
                 // `terminating::check_containers` reports a CRD that is missing.
                 Ok(value) => value,
@@ -54,7 +53,7 @@ pub(super) fn check(
     }
     for step in steps.iter().filter(|step| step.action == Action::Replace) {
         if let Some(objects_prefix) = root.objects_defined_by(&step.key) {
-            let crd_versions = defined_versions(&value_of(merge, &step.key)?);
+            let crd_versions = defined_versions(&value_of(values, &step.key)?);
             let hazard =
                 hazard_of_replacement(step, crd_versions, &objects_prefix, &written_keys, keep, cluster);
             findings.hazards.extend(hazard.unwrap_or_else(|error| {
@@ -71,13 +70,13 @@ fn report_unread(definition: &[u8], error: &CallError, findings: &mut Findings) 
     match error {
         // A user who may write some objects need not be allowed to read their CRD.
         CallError::Denied(_) => findings.warnings.push(finding),
-        CallError::Failed(_) => findings.hazards.push(finding),
+        CallError::Full(_) | CallError::Failed(_) => findings.hazards.push(finding),
     }
 }
 
 /// Returns the versions of the custom objects among `written_keys`, by the key of their CRD.
 fn written_versions(
-    merge: &Merge,
+    values: &dyn Values,
     written_keys: &BTreeSet<&[u8]>,
     root: &Root,
 ) -> Result<BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>, CommandError> {
@@ -87,13 +86,13 @@ fn written_versions(
         let Some(definition) = root.definition_of(key) else {
             continue;
         };
-        match version_of(&value_of(merge, key)?) {
+        match version_of(&value_of(values, key)?) {
             Some(version) => versions.entry(definition).or_default().insert(version),
             None => crds_of_unreadable_objects.insert(definition),
         };
     }
     for definition in crds_of_unreadable_objects {
-        let possible_versions = stored_versions(&value_of(merge, &definition)?);
+        let possible_versions = stored_versions(&value_of(values, &definition)?);
         versions.entry(definition).or_default().extend(possible_versions);
     }
     Ok(versions)

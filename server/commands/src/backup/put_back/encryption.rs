@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 
 use kelson_shared::base::key_text::escape;
-use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
-use super::plan::{Action, Step, value_of};
+use super::plan::{Action, Step, Values, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::value::{encryption_key, is_object};
 use crate::common::output::CommandError;
@@ -16,7 +15,7 @@ use crate::common::output::CommandError;
 /// Compares the encryption of the values that `steps` write with that of the cluster's values. kube-apiserver
 /// chooses encryption keys by resource.
 pub(super) fn check(
-    merge: &Merge,
+    values: &dyn Values,
     steps: &[Step],
     root: &Root,
     origin: Origin,
@@ -27,7 +26,7 @@ pub(super) fn check(
     let mut forms = BTreeSet::new();
     let mut first_key_outside_root = None;
     for step in steps.iter().filter(|step| step.writes()) {
-        let value = value_of(merge, &step.key)?;
+        let value = value_of(values, &step.key)?;
         if root.contains(&step.key) {
             forms.insert((root.resource_of(&step.key), encryption_key(&value).map(<[u8]>::to_vec)));
         } else if is_object(&value) {

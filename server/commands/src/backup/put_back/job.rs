@@ -1,17 +1,21 @@
 //! [`Job`]: checks a plan for hazards, and writes it.
 
+use std::io::Write;
+
 use clap::Args;
-use kelson_storage::etcd::Merge;
+use kelson_shared::base::key_text::printable;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
 use super::outlook::Outlook;
-use super::plan::{self, Action, Step, count};
+use super::plan::{self, Action, Step, Values, count};
+use super::report::{Report, ReportFlags};
 use super::selection::{Selection, SelectionFlags};
 use super::{
     controllers, definitions, deleted, encryption, order, orphans, provenance, recreated, terminating,
 };
 use crate::backup::kubernetes::keys::Root;
+use crate::common::cluster_directory::{self, Pause};
 use crate::common::output::{CommandError, say};
 use crate::common::progress;
 
@@ -27,6 +31,8 @@ pub(super) struct JobFlags {
     /// that cannot be checked.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    report: ReportFlags,
 }
 
 /// What the flags that both commands have ask for.
@@ -39,12 +45,14 @@ pub(super) struct Job {
     pub on_conflict: Action,
     pub should_write: bool,
     is_forced: bool,
+    report: ReportFlags,
+    pause: Pause,
 }
 
 /// A plan that has been printed.
 pub(super) struct Plan<'a> {
     /// The values to write.
-    pub merge: &'a Merge,
+    pub values: &'a dyn Values,
     /// The steps, with those of the keys that existed in the backup first.
     pub steps: &'a [Step],
     /// The findings so far.
@@ -62,10 +70,24 @@ impl Job {
         origin: Origin,
         select: fn(&SelectionFlags, &Root) -> Result<Selection, CommandError>,
         on_conflict: Action,
+        pause: Pause,
     ) -> Result<Self, CommandError> {
         let root = Root::of(&flags.selection.root);
         let selection = select(&flags.selection, &root)?;
-        Ok(Self { origin, selection, root, on_conflict, should_write: flags.apply, is_forced: flags.force })
+        Ok(Self {
+            origin,
+            selection,
+            root,
+            on_conflict,
+            should_write: flags.apply,
+            is_forced: flags.force,
+            report: flags.report,
+            pause,
+        })
+    }
+
+    pub(super) fn report_to<'a>(&'a self, output: &'a mut dyn Write) -> Report<'a> {
+        Report { flags: self.report, root: &self.root, is_applied: self.should_write, output }
     }
 
     /// Prints the findings of `plan`, and writes it if the flags say so and nothing forbids it. Returns the
@@ -73,8 +95,8 @@ impl Job {
     pub(super) fn finish(&self, mut plan: Plan<'_>, cluster: &mut Cluster) -> Result<Vec<u64>, CommandError> {
         let spinner = progress::spinner("checking");
         self.check(&mut plan, cluster)?;
-        let Plan { merge, steps, findings, conflicts, repeat } = plan;
-        let changes = order::of_changes(steps, merge, &self.root)?;
+        let Plan { values, steps, findings, conflicts, repeat } = plan;
+        let changes = order::of_changes(steps, values, &self.root)?;
         drop(spinner);
         let verdict = self.report(&findings);
         if let Some(why) = conflicts {
@@ -85,14 +107,20 @@ impl Job {
             return Ok(Vec::new());
         }
         // This check takes seconds, and a dry run is fine while the controllers run.
-        plan::write(merge, &changes, cluster, repeat, |cluster| {
+        let mut paused = None;
+        let written = plan::write(values, &changes, cluster, repeat, |cluster| {
             let mut findings = Findings::new(findings.keep);
-            if !self.is_forced {
-                let _spinner = progress::spinner("checking that kube-controller-manager has stopped");
-                controllers::check(&changes, &self.root, cluster, &mut findings);
+            if !self.is_forced || cluster_directory::current().is_some() {
+                paused = controllers::check(&changes, &self.root, self.pause, cluster, &mut findings);
             }
             self.report(&findings)
-        })
+        });
+        match paused.map(|paused| paused.resume()) {
+            None => {}
+            Some(Ok(())) => say("started kube-controller-manager again\n"),
+            Some(Err(error)) => say(&format!("warning: {}\n", printable(&format!("{error:#}")))),
+        }
+        written
     }
 
     /// Prints `findings`, and fails if one of them forbids the write.
@@ -115,16 +143,12 @@ impl Job {
     /// Adds the warnings and hazards of writing `plan` to its findings.
     fn check(&self, plan: &mut Plan<'_>, cluster: &mut Cluster) -> Result<(), CommandError> {
         let Self { origin, root, selection, .. } = self;
-        let Plan { merge, steps, findings, .. } = plan;
-        if count(steps, Action::Leased) > 0 {
-            findings.warnings.push(
-                "keys with a lease are skipped, because their lease has ended or will; their owners write them again".to_owned(),
-            );
-        }
-        if steps.iter().any(|step| step.changes() && root.contains(&step.key)) {
+        let Plan { values, steps, ref mut findings, .. } = *plan;
+        if steps.iter().filter(|step| step.changes() && root.contains(&step.key)).count() > 1 {
             findings.warnings.push(
                 "stop kube-controller-manager and all operators first, or they can delete or duplicate objects while only \
-                 some are back; kube-apiserver keeps running".to_owned(),
+                 some are back; kube-apiserver keeps running. In the directory of a kubeadm cluster, this command stops the \
+                 controller manager if it has to".to_owned(),
             );
         }
         if matches!(selection, Selection::Definitions(_)) && count(steps, Action::Create) > 0 {
@@ -136,12 +160,12 @@ impl Job {
         let restored = &steps[..steps.partition_point(Step::existed)];
         terminating::check_objects(restored, root, selection, *origin, findings);
         terminating::check_containers(restored, root, selection, cluster, findings);
-        definitions::check(merge, restored, root, cluster, findings)?;
-        encryption::check(merge, steps, root, *origin, cluster, findings)?;
-        provenance::check(merge, restored, root, *origin, cluster, findings)?;
+        definitions::check(values, restored, root, cluster, findings)?;
+        encryption::check(values, steps, root, *origin, cluster, findings)?;
+        provenance::check(values, restored, root, *origin, cluster, findings)?;
         // What stays is undecided until a flag settles the conflicts.
         if count(steps, Action::Conflict) == 0 {
-            let mut outlook = Outlook::new(merge, steps, root, cluster);
+            let mut outlook = Outlook::new(values, steps, root, cluster);
             orphans::check(restored, selection, &mut outlook, findings);
             recreated::check(steps, &mut outlook, findings);
             deleted::check(steps, &mut outlook, findings);
@@ -158,10 +182,4 @@ pub(super) fn on_conflict(replaces: bool, skips: bool, skip_flag: &str) -> Resul
         (false, true) => Ok(Action::Skip),
         (false, false) => Ok(Action::Conflict),
     }
-}
-
-/// Returns the error for a plan that cannot be printed. A reader that has gone away must not make a command
-/// that wrote nothing look successful.
-pub(super) fn unprintable(error: &std::io::Error) -> CommandError {
-    CommandError::Failed(format!("cannot write the plan: {error}"))
 }

@@ -9,13 +9,17 @@ use kelson_storage::key_value::KeyValue;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
-use super::job::{Job, JobFlags, Plan, on_conflict, unprintable};
+use super::job::{Job, JobFlags, Plan, on_conflict};
 use super::plan::{self, Action, Step, count, scratch_failed};
 use super::selection::Selection;
 use crate::backup::kubernetes::value::Phase;
-use crate::common::blocking::Blocking;
+use crate::backup::summary::Summary;
+use crate::common::cluster_directory::Pause;
 use crate::common::output::CommandError;
 use crate::common::progress;
+
+/// The columns of the summary.
+const ACTIONS: &[&str] = &["create", "replace", "conflict", "skip", "leased", "unchanged"];
 
 /// The flags of `put-back` that do not depend on the kind of backup.
 #[derive(Args)]
@@ -34,9 +38,9 @@ pub(crate) struct PutBackFlags {
 pub(crate) struct PutBack(Job);
 
 impl PutBack {
-    pub(crate) fn of(flags: &PutBackFlags, origin: Origin) -> Result<Self, CommandError> {
+    pub(crate) fn of(flags: &PutBackFlags, origin: Origin, pause: Pause) -> Result<Self, CommandError> {
         let on_conflict = on_conflict(flags.replace, flags.skip_existing, "--skip-existing")?;
-        Job::of(&flags.job, origin, Selection::of, on_conflict).map(Self)
+        Job::of(&flags.job, origin, Selection::of, on_conflict, pause).map(Self)
     }
 
     /// Returns the filter for the keys that [`Self::run`] needs.
@@ -50,7 +54,7 @@ impl PutBack {
         &self,
         merge: &Merge,
         moment: &str,
-        client: Blocking,
+        cluster: &mut Cluster,
         output: &mut dyn Write,
     ) -> Result<(), CommandError> {
         let Job { origin, root, selection, .. } = &self.0;
@@ -61,8 +65,7 @@ impl PutBack {
                  nothing, check the name, or use an older backup"
             )));
         }
-        let mut cluster = Cluster::new(client);
-        let steps = self.plan(merge, &mut cluster)?;
+        let steps = self.plan(merge, cluster)?;
         if let Selection::Exact(_) = selection
             && let Some(step) = steps.iter().find(|step| step.action == Action::Leased)
         {
@@ -71,19 +74,34 @@ impl PutBack {
                 escape(&step.key)
             )));
         }
-        print(output, &steps, moment).map_err(|error| unprintable(&error))?;
+        let mut counts = Summary::new(root, ACTIONS);
+        steps.iter().for_each(|step| counts.add(step.action.name(), &step.key, None));
+        let mut report = self.0.report_to(output);
+        report.plan(
+            &format!("from {moment}:"),
+            &counts,
+            &steps.iter().collect::<Vec<_>>(),
+            merge,
+            cluster,
+        )?;
         let mut findings = Findings::new("give --skip-existing");
+        if count(&steps, Action::Leased) > 0 {
+            findings.warnings.push(
+                "keys with a lease are skipped, because only their owners know whether they should exist"
+                    .to_owned(),
+            );
+        }
         findings.warnings.extend(selection.neighbors_in(merge, root)?);
         findings.warnings.extend(selection.left_out_of(merge, root)?);
         let plan = Plan {
-            merge,
+            values: merge,
             steps: &steps,
             findings,
             conflicts: describe_conflicts(&steps),
             repeat: "it is safe to repeat the command",
         };
-        self.0.finish(plan, &mut cluster)?;
-        Ok(writeln!(output, "{}", summary(&steps, self.0.should_write))?)
+        let written = self.0.finish(plan, cluster)?;
+        report.result(&summary(&steps, self.0.should_write), &steps, &written)
     }
 
     /// Compares the selected keys of `merge` with the cluster's. The steps are in the order of creation.
@@ -98,7 +116,7 @@ impl PutBack {
         }
         steps.sort_by_key(|step| step.create_revision);
         drop(spinner);
-        let (leased, mut unleased): (Vec<_>, Vec<_>) = steps.iter_mut().partition(|step| step.had_lease);
+        let (leased, mut unleased): (Vec<_>, Vec<_>) = steps.iter_mut().partition(|step| step.lease != 0);
         leased.into_iter().for_each(|step| step.action = Action::Leased);
         plan::compare(&mut unleased, merge, cluster, root, |_, old_value, record| match record {
             None => Action::Create,
@@ -107,14 +125,6 @@ impl PutBack {
         })?;
         Ok(steps)
     }
-}
-
-fn print(output: &mut dyn Write, steps: &[Step], moment: &str) -> std::io::Result<()> {
-    writeln!(output, "from {moment}:")?;
-    for step in steps {
-        writeln!(output, "{}\t{}", step.action.name(), escape(&step.key))?;
-    }
-    output.flush()
 }
 
 /// Returns the reason for refusing the write, if a step is a conflict.

@@ -4,9 +4,7 @@
 
 use std::collections::HashMap;
 
-use kelson_storage::etcd::Merge;
-
-use super::plan::{Action, Step, value_of};
+use super::plan::{Action, Step, Values, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::references::{Dependency, Metadata};
 use crate::common::output::CommandError;
@@ -15,13 +13,13 @@ use crate::common::output::CommandError;
 /// it depends on. The deletions come last, when no restored object refers to the deleted ones any more.
 pub(super) fn of_changes<'a>(
     steps: &'a [Step],
-    merge: &Merge,
+    values: &dyn Values,
     root: &Root,
 ) -> Result<Vec<&'a Step>, CommandError> {
     let puts: Vec<_> = steps.iter().filter(|step| step.writes()).collect();
     let (mut places, mut owner_uids) = (HashMap::new(), vec![Vec::new(); puts.len()]);
     for (place, step) in puts.iter().enumerate().filter(|(_, step)| root.contains(&step.key)) {
-        let value = value_of(merge, &step.key)?;
+        let value = value_of(values, &step.key)?;
         if let Some(metadata) = Metadata::of(&value) {
             let dependencies = Dependency::all_of(root, &step.key, &value, &metadata).into_iter();
             let targets = dependencies.flat_map(|dependency| dependency.targets);

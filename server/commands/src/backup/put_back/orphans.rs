@@ -137,7 +137,7 @@ fn read_written<'a>(steps: &'a [Step], outlook: &Outlook<'_>) -> anyhow::Result<
     let is_checked = |step: &&Step| step.writes() && step.phase == Phase::Active && root.contains(&step.key);
     let mut objects = Vec::new();
     for step in steps.iter().filter(is_checked) {
-        let value = value_of(outlook.merge, &step.key)?;
+        let value = value_of(outlook.values, &step.key)?;
         objects.extend(Metadata::of(&value).map(|metadata| Written {
             step,
             dependencies: Dependency::all_of(root, &step.key, &value, &metadata),

@@ -3,10 +3,9 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
-use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
-use super::plan::{Action, Step, value_of};
+use super::plan::{Action, Step, Values, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::kinds::Resource;
 use crate::backup::kubernetes::references::{Reference, uid_of};
@@ -39,7 +38,7 @@ impl Occupant {
 /// The cluster as it will be: the values that the plan writes, and the present values of all other keys. It
 /// reads each key of the cluster at most once.
 pub(super) struct Outlook<'a> {
-    pub merge: &'a Merge,
+    pub values: &'a dyn Values,
     pub root: &'a Root,
     pub cluster: &'a mut Cluster,
     written_keys: HashSet<&'a [u8]>,
@@ -53,12 +52,17 @@ pub(super) struct Outlook<'a> {
 }
 
 impl<'a> Outlook<'a> {
-    pub(super) fn new(merge: &'a Merge, steps: &'a [Step], root: &'a Root, cluster: &'a mut Cluster) -> Self {
+    pub(super) fn new(
+        values: &'a dyn Values,
+        steps: &'a [Step],
+        root: &'a Root,
+        cluster: &'a mut Cluster,
+    ) -> Self {
         let written_steps = steps.iter().filter(|step| step.writes());
         let deleted_steps = steps.iter().filter(|step| step.action == Action::Delete);
         Self {
             deleted_keys: deleted_steps.map(|step| &step.key[..]).collect(),
-            merge,
+            values,
             root,
             cluster,
             written_keys: written_steps.map(|step| &step.key[..]).collect(),
@@ -160,7 +164,7 @@ impl<'a> Outlook<'a> {
         let (written_keys, other_keys): (Vec<_>, Vec<_>) =
             keys.into_iter().partition(|key| self.is_written(key));
         for key in &written_keys {
-            visitor(key, Some(&value_of(self.merge, key)?));
+            visitor(key, Some(&value_of(self.values, key)?));
         }
         Ok(self.cluster.visit(&other_keys, |key, record| {
             let record = record.filter(|_| !self.deleted_keys.contains(&key[..]));

@@ -9,11 +9,10 @@
 //! again.
 
 use kelson_shared::base::key_text::escape;
-use kelson_storage::etcd::Merge;
 
 use super::cluster::Cluster;
 use super::findings::{Findings, Origin};
-use super::plan::{Action, Step, value_of};
+use super::plan::{Action, Step, Values, value_of};
 use crate::backup::kubernetes::keys::Root;
 use crate::backup::kubernetes::references::uid_of;
 use crate::backup::kubernetes::value::{Phase, encryption_key};
@@ -24,9 +23,9 @@ pub(super) fn identity_key(root: &Root) -> Vec<u8> {
     root.namespace_key(b"kube-system")
 }
 
-/// Checks the objects that `steps` write. `merge` has [`identity_key`] if the backup does.
+/// Checks the objects that `steps` write. `values` has [`identity_key`] if the backup does.
 pub(super) fn check(
-    merge: &Merge,
+    values: &dyn Values,
     steps: &[Step],
     root: &Root,
     origin: Origin,
@@ -34,7 +33,7 @@ pub(super) fn check(
     findings: &mut Findings,
 ) -> Result<(), CommandError> {
     let key = identity_key(root);
-    let old_value = value_of(merge, &key)?;
+    let old_value = value_of(values, &key)?;
     let objects = || (steps.iter()).filter(|step| step.writes() && root.contains(&step.key));
     if old_value.is_empty() || objects().next().is_none() {
         return Ok(());
@@ -64,7 +63,7 @@ pub(super) fn check(
         ));
     }
     for step in objects().filter(|step| step.phase == Phase::Unreadable) {
-        if encryption_key(&value_of(merge, &step.key)?).is_some() {
+        if encryption_key(&value_of(values, &step.key)?).is_some() {
             findings.hazards.push(format!(
                 "the {origin} {cause}, and {} is encrypted; use a backup of this cluster, or select only keys that are not \
                  encrypted. Unless kube-apiserver has the same key, and not only one of the same name, every list of the resource \

@@ -1,4 +1,4 @@
-//! [`Selection`]: the keys that the flags of `put-back` and `undo` select.
+//! [`Selection`]: the keys that the flags of `history`, `put-back` and `undo` select.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::common::values::{self, KeyBytes, invalid};
 
 /// The flags that select keys.
 #[derive(Args)]
-pub(super) struct SelectionFlags {
+pub(crate) struct SelectionFlags {
     /// Select this key alone. It may be repeated. \xNN stands for any byte, and \\ for a backslash.
     #[arg(long, value_name = "KEY", value_parser = exact_key)]
     exact: Vec<KeyBytes>,
@@ -37,7 +37,7 @@ pub(super) struct SelectionFlags {
 
 /// Some keys of a snapshot or an archive.
 #[derive(Clone)]
-pub(super) enum Selection {
+pub(crate) enum Selection {
     Prefix(Vec<u8>),
     Exact(BTreeSet<Vec<u8>>),
     /// A namespace and its objects.
@@ -50,7 +50,7 @@ pub(super) enum Selection {
 
 /// A CustomResourceDefinition and its objects.
 #[derive(Clone)]
-pub(super) struct Definition {
+pub(crate) struct Definition {
     name: String,
     key: Vec<u8>,
     /// The prefix of its objects.
@@ -90,7 +90,15 @@ impl Selection {
         }
     }
 
-    pub(super) fn has(&self, root: &Root, key: &[u8]) -> bool {
+    /// As [`Selection::or_all`], for a command that changes nothing. An empty prefix is no risk there.
+    pub(crate) fn for_reading(flags: &SelectionFlags, root: &Root) -> Result<Self, CommandError> {
+        match (&flags.prefix[..], &flags.namespace[..], &flags.exact[..], &flags.crd[..]) {
+            ([prefix], [], [], []) => Ok(Self::Prefix(prefix.clone())),
+            _ => Self::or_all(flags, root),
+        }
+    }
+
+    pub(crate) fn has(&self, root: &Root, key: &[u8]) -> bool {
         match self {
             Self::Prefix(prefix) => key.starts_with(prefix),
             Self::Exact(keys) => keys.contains(key),

@@ -13,6 +13,7 @@ mod restore;
 pub mod revision;
 mod save;
 mod status;
+pub mod throwaway;
 mod undo;
 mod unpack;
 pub mod users;
@@ -22,6 +23,7 @@ use std::io::Write;
 use clap::Subcommand;
 
 pub use self::restore::read_users;
+use crate::common::cluster_directory::Pause;
 use crate::common::output::CommandError;
 
 /// Fetch, inspect or restore a snapshot, or put keys from it back.
@@ -40,14 +42,14 @@ pub enum Command {
     Export(export::Export),
 }
 
-pub fn run(command: &Command, output: &mut dyn Write) -> Result<(), CommandError> {
+pub fn run(command: &Command, pause: Pause, output: &mut dyn Write) -> Result<(), CommandError> {
     match command {
         Command::Save(arguments) => save::run(arguments, output),
         Command::Status(arguments) => status::run(arguments, output),
         Command::Restore(arguments) => restore::run(arguments, output),
         Command::History(arguments) => history::run(arguments, output),
-        Command::Undo(arguments) => undo::run(arguments, output),
-        Command::PutBack(arguments) => put_back::run(arguments, output),
+        Command::Undo(arguments) => undo::run(arguments, pause, output),
+        Command::PutBack(arguments) => put_back::run(arguments, pause, output),
         Command::Inspect(arguments) => inspect::run(arguments, output),
         Command::Export(arguments) => export::run(arguments, output),
     }

@@ -9,9 +9,10 @@ use kelson_shared::config::flags::quantity;
 use kelson_storage::etcd::{Database, KeyFilter, Merge, MergeError};
 
 use super::input::{CompleteInput, Input};
-use crate::backup::put_back::Origin;
 use crate::backup::put_back::moment::{PutBack, PutBackFlags};
+use crate::backup::put_back::{Cluster, Origin};
 use crate::common::blocking::Blocking;
+use crate::common::cluster_directory::Pause;
 use crate::common::connection::Connection;
 use crate::common::output::CommandError;
 
@@ -38,8 +39,8 @@ pub struct PutKeysBack {
     connection: Connection,
 }
 
-pub(super) fn run(arguments: &PutKeysBack, output: &mut dyn Write) -> Result<(), CommandError> {
-    let put_back = PutBack::of(&arguments.put_back, Origin::Snapshot)?;
+pub(super) fn run(arguments: &PutKeysBack, pause: Pause, output: &mut dyn Write) -> Result<(), CommandError> {
+    let put_back = PutBack::of(&arguments.put_back, Origin::Snapshot, pause)?;
     let (input, client) = connect(&arguments.input, &arguments.connection)?;
     let merge = input.read_verified(|database, progress| {
         let revision = match arguments.revision {
@@ -52,7 +53,7 @@ pub(super) fn run(arguments: &PutKeysBack, output: &mut dyn Write) -> Result<(),
         merge(database, revision, put_back.filter(), progress)
     })?;
     let moment = format!("revision {} of {}", merge.revision(), name_of(&arguments.input.file));
-    put_back.run(&merge, &moment, client, output)
+    put_back.run(&merge, &moment, &mut Cluster::new(client), output)
 }
 
 /// Opens the snapshot, and connects to the cluster.

@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 use super::printer::{Format, Output, Printer, decode};
 use super::{KeyRange, Range, ReadConsistency, number};
+use crate::backup::kubernetes::object::Secrecy;
 use crate::common::connection::Connection;
 use crate::common::output::CommandError;
 use crate::common::session::Session;
@@ -50,6 +51,11 @@ pub struct Get {
     /// Leave out the keys.
     #[arg(long)]
     print_value_only: bool,
+    /// Print each of Kubernetes' objects as JSON, without its managedFields.
+    #[arg(long)]
+    decode: bool,
+    #[command(flatten)]
+    secrecy: Secrecy,
     #[command(flatten)]
     consistency: ReadConsistency,
     /// KEY, CREATE, MODIFY, VERSION or VALUE.
@@ -70,6 +76,10 @@ pub fn run(arguments: &Get, output: &mut dyn Write) -> Result<(), CommandError> 
     printer.omits_keys = arguments.print_value_only;
     if printer.omits_keys && printer.format != Format::Simple {
         return Err(CommandError::syntax("--print-value-only needs --write-out=simple"));
+    }
+    printer.decodes = arguments.decode.then_some(arguments.secrecy);
+    if arguments.decode && printer.format != Format::Simple {
+        return Err(CommandError::syntax("--decode needs --write-out=simple"));
     }
     let access = arguments.connection.access()?;
     Runtime::new()?.block_on(async { list(Session::open(&access).await?, request, &mut printer).await })

@@ -15,6 +15,7 @@ use kelson_proto::mvccpb::event::EventType;
 use kelson_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 
+use crate::backup::kubernetes::object::Secrecy;
 use crate::common::output::CommandError;
 use crate::common::render::fields::Fields;
 use crate::common::render::json::{self, base64, object};
@@ -45,6 +46,8 @@ pub(super) struct Printer<'a> {
     pub format: Format,
     /// `--print-value-only`.
     pub omits_keys: bool,
+    /// `--decode`.
+    pub decodes: Option<Secrecy>,
     is_hex: bool,
     is_terminal: bool,
     /// Whether a JSON array of records is open.
@@ -65,6 +68,7 @@ impl<'a> Printer<'a> {
         Self {
             format: flags.write_out,
             omits_keys: false,
+            decodes: None,
             is_hex: flags.hex,
             is_terminal: io::stdout().is_terminal(),
             is_in_array: false,
@@ -247,7 +251,10 @@ impl<'a> Printer<'a> {
                 if !self.omits_keys {
                     self.line(&record.key, &[])?;
                 }
-                self.line(&record.value, &['\n', '\t'])
+                match self.decodes.and_then(|secrecy| secrecy.describe(&record.key, &record.value)) {
+                    Some(object) => writeln!(self.output, "{object}"),
+                    None => self.line(&record.value, &['\n', '\t']),
+                }
             }
             Format::Fields => {
                 let lease = match self.is_hex {

@@ -1,9 +1,11 @@
 //! All that reaches another machine: `ssh.rs` runs scripts there, `machine.rs` calls the functions of
 //! `machine.sh` that way, `systemd.sh` and `static_pod.sh` start and stop a member for it, `facts.rs` parses
-//! what those print, `api.rs` calls the members, and `agent.rs` runs a copy of this program there.
+//! what those print, `api.rs` calls the members, `controllers.rs` pauses a controller manager, and `agent.rs`
+//! runs a copy of this program there.
 
 pub(super) mod agent;
 pub(super) mod api;
+mod controllers;
 pub(super) mod facts;
 pub(super) mod machine;
 mod session;

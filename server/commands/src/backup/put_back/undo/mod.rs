@@ -4,35 +4,36 @@
 //!
 //! 1. It passes all changes from the first selected one on to [`Undo::observe`]. The resulting [`Tally`] has
 //!    the touched keys, and the changes outside the selection that make some of them conflicts.
-//! 2. It merges the history through the [`Rewind`], which stops each key before its first selected change.
+//! 2. It finds the state of each key before its first selected change, through the [`Rewind`].
 //!
 //! [`Undo::run`] then compares that state with the cluster.
 
+mod leases;
 mod namespace;
+mod rewind;
 mod tally;
 
 use std::collections::HashMap;
 use std::io::Write;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use clap::Args;
 use kelson_shared::base::key_text::{bounded, escape};
 use kelson_shared::config::flags::quantity;
-use kelson_storage::etcd::{KeyFilter, Merge};
 use kelson_storage::key_value::KeyValue;
 
+use self::leases::{AuthorsAt, Leases};
 pub(crate) use self::namespace::NamespaceHistory;
-pub(crate) use self::tally::{Change, Tally};
+pub(crate) use self::rewind::Rewind;
+pub(crate) use self::tally::{Commit, Tally};
 use super::cluster::{Cluster, Record};
-use super::findings::{Findings, Origin};
-use super::job::{Job, JobFlags, Plan, on_conflict, unprintable};
-use super::plan::{self, Action, Step, count, scratch_failed};
+use super::findings::{Findings, Origin, abridged};
+use super::job::{Job, JobFlags, Plan, on_conflict};
+use super::plan::{self, Action, Step, Values, count, scratch_failed};
 use super::provenance::identity_key;
 use super::selection::Selection;
 use crate::backup::authors::Authors;
-use crate::backup::diff;
+use crate::common::cluster_directory::Pause;
 use crate::common::output::CommandError;
 
 /// The flags of `undo` that do not depend on the kind of backup.
@@ -68,25 +69,9 @@ pub(crate) struct Undo {
     pub revisions: RangeInclusive<u64>,
     authors: Authors,
     /// Whether a flag says where the selection begins.
-    has_start: bool,
+    pub has_start: bool,
     /// Whether a time says so.
     has_start_time: bool,
-}
-
-/// How to get the state of each touched key before its first selected change.
-pub(crate) struct Rewind {
-    /// The merge must begin at or before the first of these revisions, and run to the last.
-    pub revisions: RangeInclusive<u64>,
-    pub filter: KeyFilter,
-    tally: Arc<Tally>,
-}
-
-/// What the plan prints below and beside a key.
-#[derive(Default)]
-struct Remarks {
-    /// The change outside the selection, if the key is a conflict.
-    conflict: Option<String>,
-    diff: String,
 }
 
 impl Undo {
@@ -97,9 +82,10 @@ impl Undo {
         origin: Origin,
         authors: Authors,
         has_start_time: bool,
+        pause: Pause,
     ) -> Result<Self, CommandError> {
         let on_conflict = on_conflict(flags.replace, flags.skip_conflicts, "--skip-conflicts")?;
-        let job = Job::of(&flags.job, origin, Selection::or_all, on_conflict)?;
+        let job = Job::of(&flags.job, origin, Selection::or_all, on_conflict, pause)?;
         let has_start = has_start_time || flags.from_revision.is_some();
         if !has_start && !matches!(job.selection, Selection::Namespace { .. }) {
             let flags = match origin {
@@ -132,25 +118,26 @@ impl Undo {
         Ok(())
     }
 
-    /// Adds the next change of a history to its `tally`. `is_in_time` is whether the times select the change.
-    pub(crate) fn observe(&self, tally: &mut Tally, change: &Change<'_>, is_in_time: bool) {
-        let is_in_scope = is_in_time
-            && self.revisions.contains(&change.revision)
-            && self.job.selection.has(&self.job.root, change.kv.key);
-        let author = change.author.unwrap_or_default();
-        if is_in_scope && self.authors.has(author) {
-            return tally.add(change);
-        }
-        if is_in_scope {
-            tally.add_other_author(author);
-        }
-        tally.add_other(change);
+    /// Returns the tally of a history without changes.
+    pub(crate) fn empty_tally(&self) -> Tally {
+        Tally::new(&self.job.root)
     }
 
-    /// Returns the second pass over the history of `tally`. It fails if no change is selected.
+    /// Adds the next revision of a history to its `tally`. `is_in_time` is whether the times select it.
+    pub(crate) fn observe(&self, tally: &mut Tally, commit: &Commit<'_>, is_in_time: bool) {
+        let is_in_period = is_in_time && self.revisions.contains(&commit.revision);
+        let is_in_scope = |key: &[u8]| is_in_period && self.job.selection.has(&self.job.root, key);
+        let author = commit.author.unwrap_or_default();
+        let has_author = self.authors.has(author);
+        if !has_author && commit.kvs.iter().any(|kv| is_in_scope(kv.key)) {
+            tally.add_other_author(author);
+        }
+        tally.add(commit, |key| has_author && is_in_scope(key));
+    }
+
+    /// Begins the second pass over the history of `tally`. It fails if no change is selected.
     pub(crate) fn rewind(&self, tally: Tally) -> Result<Rewind, CommandError> {
-        let firsts = || tally.keys.values().map(|touched| touched.first);
-        let Some((oldest, newest)) = firsts().min().zip(firsts().max()) else {
+        if tally.keys.is_empty() {
             let authors: Vec<_> =
                 tally.other_authors.iter().map(|name| bounded(Authors::shown(name))).collect();
             let advice = match authors.is_empty() {
@@ -158,23 +145,30 @@ impl Undo {
                 false => format!("the authors of those changes include {}", authors.join(", ")),
             };
             return Err(CommandError::Failed(format!("no change matches the selection; {advice}")));
-        };
-        let tally = Arc::new(tally);
-        let (shared, identity) = (tally.clone(), identity_key(&self.job.root));
-        let filter = move |key: &[u8], revision| match shared.keys.get(key) {
-            Some(touched) => revision < touched.first,
-            None => key == identity,
-        };
-        Ok(Rewind { revisions: oldest - 1..=newest - 1, filter: Arc::new(filter), tally })
+        }
+        Ok(Rewind::new(tally, identity_key(&self.job.root)))
     }
 
-    /// Prints the plan, and writes it if the flags say so. `merge` is the result of `rewind`, and `source`
-    /// names the history.
+    /// Whether the plan depends on the author or the kind of a request that the history lacks.
+    pub(crate) fn lacks_causes(&self, rewind: &Rewind) -> Result<bool, CommandError> {
+        for (key, touched) in &rewind.tally.keys {
+            if touched.lacks_cause && !leases::is_ignored(&self.job, key) {
+                let step = self.step(rewind, key)?;
+                if step.existed() && (step.lease != 0 || touched.was_leased) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Prints the plan, and writes it if the flags say so. `rewind` has no rest left, and `source` names the
+    /// history.
     pub(crate) fn run(
         &self,
         rewind: &Rewind,
-        merge: &Merge,
         source: &str,
+        authors_at: &mut AuthorsAt<'_>,
         cluster: &mut Cluster,
         output: &mut dyn Write,
     ) -> Result<(), CommandError> {
@@ -188,15 +182,19 @@ impl Undo {
                  --endpoints, or use `put-back` to copy keys into another cluster"
             )));
         }
-        let (steps, remarks) = self.plan(tally, merge, cluster)?;
+        let (mut steps, failures) = self.plan(rewind, authors_at, cluster)?;
+        let mut findings = Findings::new("narrow the selection");
+        findings.warnings.extend(mark_torn_transactions(tally, &mut steps));
         let heading =
             format!("changes to undo: {}, at revisions {first} to {last} of {source}", tally.changes());
-        print(output, &heading, &steps, &remarks).map_err(|error| unprintable(&error))?;
+        let listed: Vec<_> = steps.iter().filter(|step| step.action != Action::Unchanged).collect();
+        let mut report = self.job.report_to(output);
+        report.plan(&heading, &tally.summary, &listed, rewind, cluster)?;
         let conflicts = count(&steps, Action::Conflict);
         let plan = Plan {
-            merge,
+            values: rewind,
             steps: &steps,
-            findings: Findings::new("narrow the selection"),
+            findings,
             conflicts: (conflicts > 0).then(|| {
                 format!(
                     "keys that other changes have touched too: {conflicts}; give --skip-conflicts to leave them as they are, or \
@@ -215,74 +213,95 @@ impl Undo {
             false => "repeat with --apply".to_owned(),
         };
         let next_step = (!self.job.should_write).then_some(&*next_step);
-        Ok(write!(output, "{}", summary(&steps, next_step, &written))?)
+        report.result(&summary(&steps, next_step, &written), &steps, &written)?;
+        let verb = if self.job.should_write { "were" } else { "would be" };
+        match failures {
+            0 => Ok(()),
+            _ => Err(CommandError::Failed(format!(
+                "keys with a lease that {verb} left as they are: {failures}; the plan gives the reason for each"
+            ))),
+        }
     }
 
-    /// Returns a step for each touched key. The keys that existed come first, in the order of their creation.
-    /// The others follow, with the newest first, so that an object is deleted before its owner.
+    /// Returns a step for each touched key, and the number of keys that stay wrong because of a lease. The
+    /// keys that existed come first, in the order of their creation. The others follow, with the newest
+    /// first, so that an object is deleted before its owner.
     fn plan(
         &self,
-        tally: &Tally,
-        merge: &Merge,
+        rewind: &Rewind,
+        authors_at: &mut AuthorsAt<'_>,
         cluster: &mut Cluster,
-    ) -> Result<(Vec<Step>, HashMap<Bytes, Remarks>), CommandError> {
-        let Job { root, on_conflict, should_write, .. } = &self.job;
-        let mut steps = Vec::with_capacity(tally.keys.len());
-        for key in tally.keys.keys() {
-            let record = merge.get(key).map_err(scratch_failed)?.unwrap_or_default();
-            let kv = KeyValue::decode(&record).unwrap_or_default();
-            steps.push(Step::new(&KeyValue { key, ..kv }, root));
-        }
+    ) -> Result<(Vec<Step>, usize), CommandError> {
+        let Job { root, on_conflict, .. } = &self.job;
+        let tally = &rewind.tally;
+        let mut steps = tally.keys.keys().map(|key| self.step(rewind, key)).collect::<Result<Vec<_>, _>>()?;
         steps.sort_by_cached_key(|step| match step.existed() {
             true => (false, step.create_revision, step.key.clone()),
-            false => (true, -tally.keys[&step.key[..]].first.cast_signed(), step.key.clone()),
+            false => (true, -tally.keys[&step.key].first.cast_signed(), step.key.clone()),
         });
-        let mut remarks = HashMap::new();
-        let decide = |step: &Step, old_value: Option<&[u8]>, record: Option<&Record>| {
+        let leases = Leases::look_up(&self.job, &steps, tally, cluster, authors_at)?;
+        let mut failures = 0;
+        let decide = |step: &mut Step, old_value: Option<&[u8]>, record: Option<&Record>| {
             let value = record.map(|record| &record.value[..]);
-            let has_lease = record.is_some_and(|record| record.lease != 0);
-            let action = match (old_value, value) {
-                _ if old_value == value && step.had_lease == has_lease => return Action::Unchanged,
-                _ if step.had_lease || has_lease => return Action::Leased,
+            // An owner that has written the same value under a new lease has repaired the key.
+            if old_value == value && (step.lease != 0) == record.is_some_and(|record| record.lease != 0) {
+                return Action::Unchanged;
+            }
+            let touched = &tally.keys[&step.key];
+            if let Some(obstacle) = leases.obstacle(step, touched, old_value, record) {
+                step.note = Some(obstacle.reason.to_owned());
+                failures += usize::from(obstacle.is_failure);
+                return Action::Leased;
+            }
+            step.note = touched.conflict(record);
+            match (old_value, value) {
+                _ if step.note.is_some() && *on_conflict != Action::Replace => *on_conflict,
                 (None, _) => Action::Delete,
                 (_, None) => Action::Create,
                 _ => Action::Replace,
-            };
-            let conflict = tally.keys[&step.key[..]].conflict(record);
-            let is_held_back = conflict.is_some() && *on_conflict != Action::Replace;
-            if conflict.is_some() || !should_write {
-                let diff = if *should_write { String::new() } else { diff::render(value, old_value) };
-                remarks.insert(step.key.clone(), Remarks { conflict, diff });
             }
-            if is_held_back { *on_conflict } else { action }
         };
-        plan::compare(&mut steps.iter_mut().collect::<Vec<_>>(), merge, cluster, root, decide)?;
-        Ok((steps, remarks))
+        plan::compare(&mut steps.iter_mut().collect::<Vec<_>>(), rewind, cluster, root, decide)?;
+        Ok((steps, failures))
+    }
+
+    fn step(&self, rewind: &Rewind, key: &[u8]) -> Result<Step, CommandError> {
+        let record = rewind.record(key).map_err(scratch_failed)?.unwrap_or_default();
+        Ok(Step::new(&KeyValue { key, ..KeyValue::decode(&record).unwrap_or_default() }, &self.job.root))
     }
 }
 
-fn print(
-    output: &mut dyn Write,
-    heading: &str,
-    steps: &[Step],
-    remarks: &HashMap<Bytes, Remarks>,
-) -> std::io::Result<()> {
-    let none = Remarks::default();
-    let listed = steps.iter().filter(|step| step.action != Action::Unchanged);
-    let listed = listed.map(|step| (step, remarks.get(&step.key).unwrap_or(&none)));
-    let (conflicts, others): (Vec<_>, Vec<_>) = listed.partition(|(_, remarks)| remarks.conflict.is_some());
-    writeln!(output, "{heading}")?;
-    for (step, Remarks { diff, .. }) in others {
-        write!(output, "{}\t{}\n{diff}", step.action.name(), escape(&step.key))?;
+/// Finds the transactions of which `steps` undo some changes and leave others. Gives their keys a note, and
+/// returns the warnings.
+fn mark_torn_transactions(tally: &Tally, steps: &mut [Step]) -> Vec<String> {
+    if tally.transactions.is_empty() {
+        return Vec::new();
     }
-    if !conflicts.is_empty() {
-        writeln!(output, "keys that other changes have touched too:")?;
+    let mut steps: HashMap<_, _> = steps.iter_mut().map(|step| (step.key.clone(), step)).collect();
+    let mut warnings = Vec::new();
+    for transaction in &tally.transactions {
+        let stays = transaction
+            .keys
+            .iter()
+            .find(|key| !steps[*key].changes() && steps[*key].action != Action::Unchanged);
+        let changes = transaction.keys.iter().find(|key| steps[*key].changes());
+        let Some((stays, changes)) = stays.or(transaction.unselected.as_ref()).zip(changes) else {
+            continue;
+        };
+        let kind = if transaction.may_be_range { "transaction or range" } else { "transaction" };
+        let what = format!("only a part of the {kind} at revision {}", transaction.revision);
+        warnings.push(format!(
+            "this undoes {what}: it changes {}, and leaves {} as it is",
+            escape(changes),
+            escape(stays)
+        ));
+        for key in &transaction.keys {
+            if let Some(step) = steps.get_mut(key).filter(|step| step.changes()) {
+                step.note.get_or_insert_with(|| what.clone());
+            }
+        }
     }
-    for (step, Remarks { conflict, diff }) in conflicts {
-        let conflict = conflict.as_deref().unwrap_or_default();
-        write!(output, "{}\t{}\t{conflict}\n{diff}", step.action.name(), escape(&step.key))?;
-    }
-    output.flush()
+    abridged(warnings, "transactions that are undone in part")
 }
 
 /// Returns the last lines of the output. `next_step` says how to apply a plan that was only printed.
@@ -294,16 +313,15 @@ fn summary(steps: &[Step], next_step: Option<&str>, written: &[u64]) -> String {
     let rest = format!("{unchanged} unchanged, {skipped} skipped as conflicts, {leased} skipped as leased");
     if let Some(next_step) = next_step {
         return format!(
-            "would create {created} keys, replace {replaced} and delete {deleted}; {rest}; {next_step}\n"
+            "would create {created} keys, replace {replaced} and delete {deleted}; {rest}; {next_step}"
         );
     }
-    let mut summary = format!("created {created} keys, replaced {replaced} and deleted {deleted}; {rest}\n");
+    let mut summary = format!("created {created} keys, replaced {replaced} and deleted {deleted}; {rest}");
     if let Some((first, last)) = written.first().zip(written.last()) {
-        summary += &format!("to revert this, undo --from-revision {first} --to-revision {last}");
+        summary += &format!("\nto revert this, undo --from-revision {first} --to-revision {last}");
         if last - first >= written.len() as u64 {
             summary += "; other clients wrote in between, so select the keys or the author too";
         }
-        summary += "\n";
     }
     summary
 }

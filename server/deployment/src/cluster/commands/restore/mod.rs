@@ -2,6 +2,7 @@
 
 mod access;
 mod bucket;
+mod loss;
 mod snapshot;
 
 use anyhow::{anyhow, bail};
@@ -9,7 +10,7 @@ use clap::Args;
 use kelson_shared::config::flags::quantity;
 use kelson_storage::revision::{WrongClock, checked_recovery_revision};
 
-use self::snapshot::{Snapshot, SnapshotFlags, Source};
+use self::snapshot::{Archive, Snapshot, SnapshotFlags, Source};
 use super::shared::{self, ClusterFlags, ConsentFlags, Without};
 use crate::cluster::act::Cluster;
 use crate::cluster::desired::record::{Record, Restore};
@@ -96,6 +97,7 @@ pub(super) fn run(arguments: &RestoreFlags) -> Result<(), CommandError> {
     }
     let initial_cluster = initial_cluster(voters.iter());
     let requested_revision = arguments.new_revision;
+    let running_timeline = running_timeline(&cluster);
     let previous_record = Record::read(directory.root())?;
 
     let (record, new_snapshot) = match previous_record {
@@ -109,7 +111,8 @@ pub(super) fn run(arguments: &RestoreFlags) -> Result<(), CommandError> {
             (record, None)
         }
         superseded_record => {
-            let snapshot = source.fetch(&arguments.snapshot, &directory, &voters[0])?;
+            let snapshot =
+                source.fetch(&arguments.snapshot, &directory, &voters[0], running_timeline.as_deref())?;
             let revision = starting_revision(&cluster, &snapshot, requested_revision)?;
             let restore = Restore {
                 source: source.name(),
@@ -144,6 +147,12 @@ pub(super) fn run(arguments: &RestoreFlags) -> Result<(), CommandError> {
     let mut run = Run::new(cluster, goal);
     run.set_recovery(record);
     run.warnings.push(warning);
+    if let Some(snapshot) = &new_snapshot
+        && let Some(archive) = Archive::of(&arguments.snapshot, &directory, &voters[0])?
+    {
+        let timeline = running_timeline.as_deref().or(snapshot.timeline.as_deref());
+        run.warnings.extend(loss::summary(&archive, snapshot.revision, timeline));
+    }
     run.warnings.extend(auth_warnings);
     if has_only_empty_machines {
         run.warnings.push(
@@ -159,6 +168,14 @@ pub(super) fn run(arguments: &RestoreFlags) -> Result<(), CommandError> {
         run.snapshot_copy = snapshot.copy;
     }
     run.carry_out(directory, consent)
+}
+
+/// Returns the timeline that the members write, if any of them runs and they agree.
+fn running_timeline(cluster: &Cluster) -> Option<String> {
+    let mut timelines =
+        cluster.sites.iter().filter_map(|site| site.report()?.archive.as_ref()?.timeline.as_ref());
+    let first = timelines.next()?;
+    timelines.all(|other| other == first).then(|| first.clone())
 }
 
 /// Whether `record` is that of a restore from `source`.

@@ -2,6 +2,7 @@
 //!
 //! The archive's key never reaches a machine, so an export and a decryption happen here.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ pub(super) struct SnapshotFlags {
     /// `latest`.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// A prefix of a timeline's id; required if several timelines cover that time.
+    /// A prefix of a timeline's id; required if several timelines cover that time, and no member runs.
     #[arg(long, value_name = "ID")]
     timeline: Option<String>,
     /// File with the private age key of an encrypted backup or archive; by default DIR/archive.key.
@@ -67,6 +68,49 @@ pub(super) struct Snapshot {
     pub has_digest: bool,
     pub access: Access,
     pub has_users: bool,
+    /// The timeline that it was exported from.
+    pub timeline: Option<String>,
+}
+
+/// The archive of a cluster directory, as another process of this program reaches it. The bucket's client
+/// reads its settings from the environment of its process.
+pub(super) struct Archive {
+    url: String,
+    identity: Option<PathBuf>,
+    variables: Vec<(String, OsString)>,
+}
+
+impl SnapshotFlags {
+    fn identity(&self, directory: &Directory) -> Option<PathBuf> {
+        self.identity.clone().or(directory.has(ARCHIVE_KEY).then(|| directory.path(ARCHIVE_KEY)))
+    }
+}
+
+impl Archive {
+    /// Returns the archive of `member`, if it has one.
+    pub(super) fn of(
+        arguments: &SnapshotFlags,
+        directory: &Directory,
+        member: &DesiredMember,
+    ) -> io::Result<Option<Self>> {
+        let root = std::path::absolute(directory.root())?;
+        let own_names: Vec<_> = environment().into_iter().map(|(name, _)| name).collect();
+        Ok(member.flattened.get("ETCD_ARCHIVE_URL").map(|url| Self {
+            url: url.clone(),
+            identity: arguments.identity(directory),
+            variables: bucket::variables(url, member, &root, &own_names),
+        }))
+    }
+
+    /// Returns the command `kelson archive SUBCOMMAND` with `flags` and the URL.
+    pub(super) fn command(&self, subcommand: &str, flags: &[String]) -> io::Result<Command> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["archive", subcommand]).args(flags).envs(self.variables.clone()).stdin(Stdio::null());
+        command
+            .args(self.identity.iter().flat_map(|path| [Path::new("--identity"), path]))
+            .args(["--", &self.url]);
+        Ok(command)
+    }
 }
 
 impl Source {
@@ -92,15 +136,16 @@ impl Source {
         }
     }
 
-    /// Exports or decrypts the snapshot if necessary, and verifies it. `member` has the archive's settings.
+    /// Exports or decrypts the snapshot if necessary, and verifies it. `member` has the archive's settings,
+    /// and the members write the timeline `running`.
     pub(super) fn fetch(
         &self,
         arguments: &SnapshotFlags,
         directory: &Directory,
         member: &DesiredMember,
+        running: Option<&str>,
     ) -> Result<Snapshot, CommandError> {
-        let default_identity = directory.has(ARCHIVE_KEY).then(|| directory.path(ARCHIVE_KEY));
-        let identity = arguments.identity.clone().or(default_identity);
+        let (identity, mut timeline) = (arguments.identity(directory), None);
         let root = std::path::absolute(directory.root())?;
         let (copy, final_path) = match self {
             Self::File(path) => {
@@ -113,7 +158,14 @@ impl Source {
                 }
             }
             Self::Archive(flags) => {
-                let copy = export(flags, identity.as_deref(), &root, member)?;
+                let archive = Archive::of(arguments, directory, member)?.with_context(|| {
+                    format!("{} has no ETCD_ARCHIVE_URL, so name a snapshot instead of --at", member.name)
+                })?;
+                let running = running.map(|id| format!("--running-timeline={id}"));
+                let (copy, report) = export(&archive, &[&flags[..], running.as_slice()].concat(), &root)?;
+                timeline = report
+                    .split_once(" of timeline ")
+                    .and_then(|(_, rest)| Some(rest.split_once(',')?.0.to_owned()));
                 (Some(copy), root.join(SNAPSHOT_COPY))
             }
         };
@@ -130,6 +182,7 @@ impl Source {
             has_digest: database.has_digest(),
             access: Access::of(&database.header().auth),
             has_users: database.header().auth.user_names().next().is_some(),
+            timeline,
         })
     }
 }
@@ -160,34 +213,15 @@ fn decrypt(path: &Path, identity: Option<&Path>, root: &Path) -> io::Result<Opti
     Ok(Some(copy.into_temp_path()))
 }
 
-/// Exports the moment that `flags` select into `root`. `member` has the archive's settings.
-fn export(
-    flags: &[String],
-    identity: Option<&Path>,
-    root: &Path,
-    member: &DesiredMember,
-) -> Result<TempPath, CommandError> {
-    let url = member.flattened.get("ETCD_ARCHIVE_URL").with_context(|| {
-        format!("{} has no ETCD_ARCHIVE_URL, so name a snapshot instead of --at", member.name)
-    })?;
+/// Exports the moment that `flags` select into `root`. Also returns the line that says which moment that is.
+fn export(archive: &Archive, flags: &[String], root: &Path) -> Result<(TempPath, String), CommandError> {
     let copy = Record::scratch_file(root)?.into_temp_path();
     // The export refuses a file that exists.
     std::fs::remove_file(&copy)?;
-    let mut export = kelson(["archive", "export"])?;
-    export.args(flags).args(identity.iter().flat_map(|path| [Path::new("--identity"), path]));
-    export.arg("--").arg(url).arg(&copy);
-    let own_names: Vec<_> = environment().into_iter().map(|(name, _)| name).collect();
-    export.envs(bucket::variables(url, member, root, &own_names));
-    tell(output_of(&mut export)?.lines().next().unwrap_or_default())?;
-    Ok(copy)
-}
-
-/// Returns a command that runs this program. The bucket's client reads its settings from the environment of
-/// its process.
-fn kelson<const N: usize>(words: [&str; N]) -> io::Result<Command> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(words).stdin(Stdio::null()).stderr(Stdio::inherit());
-    Ok(command)
+    let output = output_of(archive.command("export", flags)?.arg(&copy).stderr(Stdio::inherit()))?;
+    let report = output.lines().next().unwrap_or_default();
+    tell(report)?;
+    Ok((copy, report.to_owned()))
 }
 
 /// Returns the output of `command`, which reports its own failure.

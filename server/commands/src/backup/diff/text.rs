@@ -1,12 +1,9 @@
-//! Shows how one value differs from another: text by its lines, and other values by their sizes.
+//! The difference between two values that are no objects: text by its lines, and others by their sizes.
 
 use std::time::Duration;
 
 use kelson_shared::base::key_text::printable;
 use similar::{ChangeTag, TextDiff};
-
-/// Most lines that are shown for one value.
-const LINES_MAX: usize = 40;
 
 /// Most characters that are shown of one line.
 const CHARACTERS_MAX: usize = 400;
@@ -20,18 +17,12 @@ const CONTEXT_LINES: usize = 2;
 /// The time after which the search for the shortest diff settles for a longer one.
 const SEARCH_TIME: Duration = Duration::from_millis(200);
 
-/// Returns the indented lines that lead from `old` to `new`, of which `None` is a key that does not exist. No
-/// value can control the terminal, or forge a line that is not indented.
-pub(crate) fn render(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
-    let mut lines = match (old.map(text_of), new.map(text_of)) {
+/// Returns the lines that lead from `old` to `new`, of which `None` is a key that does not exist.
+pub(super) fn lines(old: Option<&[u8]>, new: Option<&[u8]>) -> Vec<String> {
+    match (old.map(text_of), new.map(text_of)) {
         (Some(Some(old)), Some(Some(new))) => changed_lines(old, new),
         _ => [whole('-', old), whole('+', new)].concat(),
-    };
-    if lines.len() > LINES_MAX {
-        let omitted = lines.split_off(LINES_MAX).len();
-        lines.push(format!("  (further lines: {omitted})"));
     }
-    lines.iter().flat_map(|line| ["    ", line, "\n"]).collect()
 }
 
 /// Returns `value` if it is text, and not empty.
@@ -49,7 +40,7 @@ fn whole(sign: char, value: Option<&[u8]>) -> Vec<String> {
     }
 }
 
-fn changed_lines(old: &str, new: &str) -> Vec<String> {
+pub(super) fn changed_lines(old: &str, new: &str) -> Vec<String> {
     let diff = TextDiff::configure().timeout(SEARCH_TIME).diff_lines(old, new);
     let mut lines = Vec::new();
     for group in diff.grouped_ops(CONTEXT_LINES) {
@@ -89,40 +80,4 @@ fn line(sign: char, text: &str, same: usize) -> String {
     let dots = |is_cut| if is_cut { "..." } else { "" };
     let (before, after) = (dots(skipped > 0), dots(characters.next().is_some()));
     format!("{sign} {before}{}{after}", printable(&shown))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn shown(old: impl AsRef<[u8]>, new: impl AsRef<[u8]>) -> String {
-        render(Some(old.as_ref()), Some(new.as_ref())).replace("    ", "")
-    }
-
-    #[test]
-    fn text_is_shown_by_its_lines_and_other_values_by_their_sizes() {
-        assert_eq!(shown("a: 1\nb: 2\n", "a: 1\nb: né\n"), "  a: 1\n- b: 2\n+ b: né\n");
-        assert_eq!(shown(b"k8s\0", "on"), "- (4 bytes, not text)\n+ on\n");
-        assert_eq!(shown("", b"\xff"), "- (empty)\n+ (1 bytes, not text)\n");
-        assert_eq!(render(None, Some(b"on")), "    + on\n");
-        assert!(shown("on", "on\n").ends_with("a line break)\n"));
-    }
-
-    #[test]
-    fn a_value_cannot_control_the_terminal_or_forge_a_line() {
-        assert_eq!(shown("a", "\x1b[2J"), "- a\n+ (4 bytes, not text)\n");
-        assert_eq!(
-            render(None, Some("\u{202e}a\rb\ndelete\t/k".as_bytes())),
-            "    + \\u{202e}a\\rb\n    + delete\\t/k\n"
-        );
-    }
-
-    #[test]
-    fn a_large_value_is_cut_and_still_shows_its_difference() {
-        let long = |middle| format!("{0}{middle}{0}", "x".repeat(100_000));
-        let diff = shown(long("old"), long("new"));
-        assert!(diff.len() < 1000 && diff.contains("xoldx") && diff.contains("xnewx"), "{diff}");
-        let diff = shown("a\n".repeat(100), "b\n".repeat(100));
-        assert!(diff.ends_with("(further lines: 160)\n"), "{diff}");
-    }
 }
