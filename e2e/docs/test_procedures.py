@@ -432,7 +432,7 @@ def test_put_keys_back(site):
     site.workstation.run("kelson snapshot save nightly.db; kelson del /app/greeting")
     site.put("greeting-2")
     expect("created 1 keys", site.follow("Put keys back 1"))
-    from_archive = "Undo a change 1", "Put keys back 2"
+    from_archive = "Find the change 2", "Put keys back 2"
     from_snapshot = "Undo without an archive 1", "Put keys back 3"
     for history, put_back in (from_archive, from_snapshot):
         site.workstation.run("kelson del /app/ --prefix")
@@ -452,17 +452,20 @@ def test_undo_changes(site):
     site.workstation.run("kelson put /app/greeting wrong --cert app.crt --key app.key; kelson put /app/stray value --cert app.crt --key app.key")
     last = site.revision()
     site.wait_for_archive("/app/stray")
-    plan = BLOCKS["Undo a change 3"].replace("deployer --since '10m ago' --until '5m ago'", f"app --from-revision {last - 1}")
+    changes = site.follow("Find the change 1")
+    expect("  by app\n", changes)
+    expect("    + wrong\n", changes)
+    plan = BLOCKS["Undo a change 2"].replace("deployer --since '10m ago' --until '5m ago'", f"app --from-revision {last - 1}")
     expect("would create 0 keys, replace 1 and delete 1", site.workstation.run(plan))
     site.workstation.run(f"kelson snapshot save incident.db; FIRST={last - 1} LAST={last}")
     site.follow("Undo without an archive 2")
 
     site.workstation.run("kelson del /app/ --prefix")
     deleted = site.revision()
-    eventually("the deletion in the archive", lambda: f"{deleted}\tDELETE" in site.follow("Undo a change 1"))
+    eventually("the deletion in the archive", lambda: f"{deleted}\tDELETE" in site.follow("Find the change 2"))
     site.workstation.run(f"FIRST={deleted} LAST={deleted}")
-    expect(f"would create {len(site.written)} keys", site.follow("Undo a change 2"))
-    expect(f"created {len(site.written)} keys", site.workstation.run(f"{BLOCKS['Undo a change 2'].strip()} --apply"))
+    expect(f"would create {len(site.written)} keys", site.follow("Undo a change 1"))
+    expect(f"created {len(site.written)} keys", site.workstation.run(f"{BLOCKS['Undo a change 1'].strip()} --apply"))
 
     def put_object(key: str, kind: str, **metadata: str) -> None:
         site.workstation.run(f"kelson put /registry/{key} '{json.dumps({'apiVersion': 'v1', 'kind': kind, 'metadata': metadata})}'")
@@ -533,6 +536,14 @@ def test_restore_from_the_archive(site):
     site.follow("Restore the cluster 1")
     assert site.revision() > seen
     site.hosts[0].run("test -d /var/lib/kelson/member.replaced")
+
+    # The archive has two timelines now, and the members tell which is theirs.
+    site.put("restored")
+    site.wait_for_archive("/app/restored")
+    site.workstation.run("kelson snapshot save before.db; kelson put /lost/key value")
+    site.wait_for_archive("/lost/key")
+    expect("has no later writes", site.workstation.run("kelson cluster restore . --at latest --dry-run"))
+    expect("1  under /lost/", site.workstation.run("kelson cluster restore . before.db --dry-run; rm before.db"))
     site.finish()
 
 

@@ -13,7 +13,7 @@ HERE = Path(__file__).resolve().parent
 # The variables through which a script can receive a Kubernetes program.
 PROGRAMS = {"kube-apiserver": "KUBE_APISERVER", "kube-controller-manager": "KUBE_CONTROLLER_MANAGER", "kubectl": "KUBECTL"}
 # These variables select another variant of a scenario, or make it pass more easily, so the caller's values are ignored.
-VARIANTS = ("ETCD", "LOST_WRITES", "SHADOW", "SKIP", "STOP", "WITNESS")
+VARIANTS = ("ETCD", "LOST_WRITES", "SHADOW", "SKIP", "STAY", "STOP", "WITNESS")
 
 
 @pytest.fixture
@@ -58,6 +58,10 @@ def test_namesakes(run_script):
 
 def test_undo(run_script, members):
     run_script("undo.sh", "kubectl", **members)
+
+
+def test_history(run_script):
+    run_script("history.sh", "kube-controller-manager", "kubectl")
 
 
 def test_inspect(run_script, members):
