@@ -261,6 +261,7 @@ fn every_tool_that_takes_keys_reads_the_members_variables() {
             help::flags(command).any(|flag| flag.get_long() == Some("encryption-key-file"))
         };
         let tools = all(&program).into_iter().filter(takes_keys).map(|command| match command.get_name() {
+            "dev" => "dev --from f".to_owned(),
             name if program.find_subcommand(name).is_some_and(|top| std::ptr::eq(top, command)) => {
                 format!("{name} --data-dir d")
             }
@@ -268,7 +269,7 @@ fn every_tool_that_takes_keys_reads_the_members_variables() {
             name => format!("snapshot {name} f"),
         });
         let tools: Vec<_> = tools.collect();
-        assert_eq!(tools.len(), 11);
+        assert_eq!(tools.len(), 12);
         for line in tools.iter().flat_map(|line| [line.clone(), format!("{line} --encryption-key-file=")]) {
             let keys = Keys::from_arg_matches(&Values::of(&line).0).unwrap();
             assert_eq!(keys.load().unwrap().ids().count(), 1, "{line}");
