@@ -47,9 +47,10 @@ read_objects() {
     kube get "$kinds" -A -o json 2> /dev/null | jq '.items[]' > "$ARTIFACTS/served.json"
 }
 
-# comparable <file>: kube-apiserver adds the revision to what it reads, and writes null for some absent fields.
+# comparable <file>: kube-apiserver adds the revision and two defaults to what it reads, and writes null for some absent fields.
 comparable() {
   jq -sS 'map(select(.metadata.uid and .kind != "CustomResourceDefinition") | del(.metadata.resourceVersion, .spec.renewTime)) |
+    del(.[] | (select(.kind == "Job").metadata.labels, select(.kind == "PersistentVolumeClaim").status.phase)) |
     sort_by(.metadata.uid) | del(.. | nulls)' "$1"
 }
 
