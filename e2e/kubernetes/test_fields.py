@@ -28,7 +28,7 @@ def test_the_modules_own_examples_are_decoded_to_their_json():
     examples = Path(json.loads(output_of("go", "mod", "download", "-json", "k8s.io/api"))["Dir"]) / "testdata/HEAD"
     messages = {line.split(" ")[0] for line in TABLE.read_text().splitlines()}
     expected = {path: json.loads(path.read_text()) for path in sorted(examples.glob("*.json"))}
-    expected = {path: example for path, example in expected.items() if f"{example['apiVersion']}.{example['kind']}" in messages}
+    expected = {path: example for path, example in expected.items() if f"{example.get('apiVersion')}.{example.get('kind')}" in messages}
     assert len(expected) > 80
     with subprocess.Popen([kelson(), "dev"], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as member:
         try:
