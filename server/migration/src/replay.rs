@@ -10,7 +10,7 @@ use kelson_storage::command::{Command, CommandId, Proposal};
 use kelson_storage::disk::os::RealDisk;
 use kelson_storage::error::Fault;
 use kelson_storage::etcd::wal::Payload;
-use kelson_storage::etcd::{self, Database, Header, Import};
+use kelson_storage::etcd::{self, Database, Header, Import, Imported};
 use kelson_storage::limits::CacheBudget;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::store::{Checkpointer, ContentDigest, Store, StoreOptions, StoreReader};
@@ -62,8 +62,8 @@ impl Replay {
             removed_members: Vec::new(),
             rewrite: None,
         };
-        import_warning(source, path, import, progress)?;
-        Self::open(path, lease_ttl_min)
+        let digest = import_warning(source, path, import, progress)?.content;
+        Ok(Self { digest, ..Self::open(path, lease_ttl_min)? })
     }
 
     /// Opens the store at `path`.
@@ -173,10 +173,11 @@ pub(super) fn import_warning(
     path: &Path,
     import: Import,
     progress: &mut dyn FnMut(u64),
-) -> Result<(), Fault> {
-    let leases = etcd::import(source, Arc::new(RealDisk::new()), path, import, progress)?.missing_leases;
+) -> Result<Imported, Fault> {
+    let imported = etcd::import(source, Arc::new(RealDisk::new()), path, import, progress)?;
+    let leases = imported.missing_leases;
     if leases > 0 {
         warn!(leases, "keys refer to leases that etcd has lost; created them with the maximum TTL");
     }
-    Ok(())
+    Ok(imported)
 }

@@ -8,7 +8,7 @@ use kelson_shared::config::bootstrap::Bootstrap;
 use kelson_shared::data::data_dir::{Identity, is_wal_file};
 use kelson_storage::encoding::Encoding;
 use kelson_storage::error::Fault;
-use kelson_storage::etcd::{self, Database, Import, Imported, Rewrite};
+use kelson_storage::etcd::{Import, Imported, Restorable, Rewrite};
 use kelson_storage::member::MemberRecord;
 use kelson_storage::revision::LogPosition;
 
@@ -74,7 +74,7 @@ impl Restore {
     /// the directory that keeps the files of a replaced member.
     pub fn run(
         mut self,
-        source: &Database,
+        source: &Restorable,
         cluster: &Bootstrap,
         rewrite: Option<Rewrite>,
         verifies: bool,
@@ -95,17 +95,17 @@ impl Restore {
             removed_members: Vec::new(),
             rewrite,
         };
-        let database = self.staging.database();
+        let (head, database) = (&source.head, self.staging.database());
         let imported = std::thread::scope(|scope| {
-            let digest = verifies.then(|| scope.spawn(|| source.verify_digest(&mut |_| ())));
-            let imported = etcd::import_snapshot(source, self.staging.disk(), &database, import, progress);
+            let digest = verifies.then(|| scope.spawn(|| head.verify_digest(&mut |_| ())));
+            let imported = source.import(self.staging.disk(), &database, import, progress);
             // A wrong digest explains any error of the import.
             digest.map_or(Ok(()), |digest| digest.join().expect("the check does not panic"))?;
             imported
         })?;
         let identity = Identity { member_id: cluster.member_id, cluster_id: cluster.cluster_id };
         // The terms continue from the snapshot's, because the cluster may get its former id again.
-        let term = term_of_snapshot(source.header().position().term);
+        let term = term_of_snapshot(head.header().position().term);
         self.staging.complete(identity, Some(LogStart { after: position, term }))?;
         let kept = self.install()?;
         self.created.clear();

@@ -46,7 +46,7 @@ pub struct Bucket {
 #[derive(Clone, Debug)]
 enum Root {
     Page(u64),
-    /// A leaf inside the bucket's value, and the file offset of the node that holds it.
+    /// A leaf inside the bucket's value, and its file offset.
     Inline(Bytes, u64),
 }
 
@@ -118,7 +118,10 @@ impl Reader {
                 return Err(cursor.damaged("the list of buckets is invalid"));
             }
             let root = match (value.get_u64_le(), value.get_u64_le()) {
-                (0, _sequence) => Root::Inline(value, cursor.offset),
+                (0, _sequence) => {
+                    let offset = cursor.value_end() - value.len() as u64;
+                    Root::Inline(value, offset)
+                }
                 (page, _sequence) => Root::Page(page),
             };
             buckets.push(Bucket { name, root });
@@ -212,6 +215,11 @@ impl Cursor<'_> {
             Some((0, key, value)) => Ok(Some((key, value))),
             Some(_) => Err(self.damaged("a bucket holds something other than keys and values")),
         }
+    }
+
+    /// The file offset at which the value that was returned last ends.
+    pub(crate) fn value_end(&self) -> u64 {
+        self.path.last().map_or(0, |leaf| leaf.offset + leaf.data_end as u64)
     }
 
     /// Bytes of the pages that this cursor has read.

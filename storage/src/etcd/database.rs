@@ -221,6 +221,11 @@ impl Database {
         self.buckets.iter().map(|bucket| (bucket.name(), self.reader.cursor(bucket)))
     }
 
+    /// Returns the file, and its name in errors.
+    pub(super) fn file(&self) -> (Arc<dyn DiskFile>, &Path) {
+        (Arc::clone(&self.file), &self.path)
+    }
+
     /// Returns a fault that says why this file cannot be used.
     pub(super) fn unusable(&self, what: impl Into<String>) -> Fault {
         Fault::Unusable { path: self.path.clone(), what: what.into() }
@@ -350,6 +355,8 @@ pub struct Change {
     pub revision: Revision,
     /// The record as Kelson stores it. Unlike etcd's, a tombstone includes its mod revision.
     pub encoded: Bytes,
+    /// The offset at which the file has exactly that record, if it does.
+    pub(super) offset: Option<u64>,
 }
 
 impl Change {
@@ -395,7 +402,8 @@ impl Changes<'_> {
             }
             let encoded = record(revision, is_tombstone, &value)
                 .ok_or_else(|| self.damaged(format!("row {revision} is not a valid key-value pair")))?;
-            return Ok(Some(Change { revision, encoded }));
+            let offset = (encoded == value).then(|| self.cursor.value_end() - value.len() as u64);
+            return Ok(Some(Change { revision, encoded, offset }));
         }
         Ok(None)
     }
@@ -422,7 +430,7 @@ impl Changes<'_> {
 }
 
 /// Converts the value of a row to Kelson's record; `None` if it does not fit its revision.
-fn record(revision: Revision, is_tombstone: bool, value: &[u8]) -> Option<Bytes> {
+pub(super) fn record(revision: Revision, is_tombstone: bool, value: &[u8]) -> Option<Bytes> {
     let main = revision.main.cast_signed();
     let kv = KeyValue::decode(value).filter(|kv| !kv.key.is_empty() && main > 1)?;
     if is_tombstone {

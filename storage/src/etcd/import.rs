@@ -6,12 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::database::Database;
+use super::merge::Merge;
 use super::schema::COUNTER_MAX;
 use crate::disk::Disk;
 use crate::error::Fault;
 use crate::limits::LEASE_TTL_SECONDS_MAX;
-use crate::store::Builder;
 use crate::store::start::{Import, Rewrite};
+use crate::store::{Builder, ContentDigest};
 use crate::tables::Meta;
 
 /// The TTL of a lease that a rollback brings back, in seconds. Its granted TTL is no longer in the snapshot.
@@ -35,6 +36,8 @@ pub struct Imported {
     /// Leases that ended after the revision of a rollback, and were created with
     /// [`ROLLED_BACK_LEASE_TTL_SECONDS`].
     pub rolled_back_leases: u64,
+    /// The digest of the new database, unless its revision was raised.
+    pub content: Option<ContentDigest>,
 }
 
 /// Builds a durable database and its index file at `path` from `source`, and reports the bytes read so far to
@@ -51,7 +54,7 @@ pub fn import(
     import: Import,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
-    build(source, disk, path, import, false, progress)
+    build(source, Kind::Database, disk, path, import, progress)
 }
 
 /// As [`import()`], but compresses the rows if the encoding of `disk` allows it, and keeps the checkpoints of
@@ -65,17 +68,62 @@ pub fn import_snapshot(
     import: Import,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
-    build(source, disk, path, import, true, progress)
+    build(source, Kind::Snapshot, disk, path, import, progress)
+}
+
+/// The data of a restore: a snapshot, or the state of a [`Merge`], which is never written as one.
+pub struct Restorable {
+    /// The snapshot. For a merge, it is what [`Merge::write_head`] has written, and lacks most keys.
+    pub head: Database,
+    pub merge: Option<Merge>,
+}
+
+impl From<Database> for Restorable {
+    fn from(head: Database) -> Self {
+        Self { head, merge: None }
+    }
+}
+
+impl Restorable {
+    /// Returns about how many bytes [`Restorable::import`] reports in all.
+    pub fn bytes(&self) -> u64 {
+        self.merge.as_ref().map_or(self.head.bytes(), Merge::record_bytes)
+    }
+
+    /// As [`import_snapshot`]. A merge gives the same result as the snapshot that it would write.
+    pub fn import(
+        &self,
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        import: Import,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Imported, Fault> {
+        build(
+            &self.head,
+            self.merge.as_ref().map_or(Kind::Snapshot, Kind::HeadOf),
+            disk,
+            path,
+            import,
+            progress,
+        )
+    }
+}
+
+/// What the source of an import is.
+enum Kind<'a> {
+    Database,
+    Snapshot,
+    HeadOf(&'a Merge),
 }
 
 /// Copies the rows of `source`, applies the rollback and the bump that `import` requests, and writes the
-/// state record. `is_snapshot` selects the behavior of [`import_snapshot`].
+/// state record.
 fn build(
     source: &Database,
+    kind: Kind<'_>,
     disk: Arc<dyn Disk>,
     path: &Path,
     import: Import,
-    is_snapshot: bool,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Fault> {
     let header = source.header();
@@ -91,11 +139,23 @@ fn build(
     let granted = leases.len();
     let mut builder = Builder::create(disk, path, header.compacted, header.compact_finished)?;
     let mut checkpoints = BTreeMap::new();
-    if is_snapshot {
+    if !matches!(kind, Kind::Database) {
         checkpoints = source.lease_checkpoints()?;
         builder.compress();
     }
     let mut changes = source.changes();
+    let mut bytes = 0;
+    if let Kind::HeadOf(merge) = kind {
+        // They precede the compact revision, so no rollback drops one.
+        for change in merge.earlier_changes() {
+            let change = change.map_err(|error| Fault::io("read", source.file().1, error))?;
+            builder
+                .add(change.revision, &change.kv(), change.encoded.clone())?
+                .map_err(|what| changes.damaged(format!("row {} {what}", change.revision)))?;
+            bytes += change.encoded.len() as u64;
+            progress(bytes);
+        }
+    }
     while let Some(change) = changes.next_change()? {
         let (revision, kv) = (change.revision, change.kv());
         if to_revision.is_none_or(|last| revision.main <= last) {
@@ -107,7 +167,7 @@ fn build(
             // since. `add_missing_leases` would then give it the maximum TTL, and the key would never expire.
             leases.entry(lease).or_insert(ROLLED_BACK_LEASE_TTL_SECONDS);
         }
-        progress(changes.bytes_read());
+        progress(bytes + changes.bytes_read());
     }
     // etcd's `--bump-revision` leaves an empty row, and compacts at its revision. An empty row above the
     // compact revision, or without any compaction, is therefore corrupt.
@@ -141,6 +201,7 @@ fn build(
         leases: leases.len() as u64,
         alarms: header.alarms.len() as u64,
         rolled_back_leases,
+        content: builder.content_digest(bump_row),
     };
     let meta = Meta {
         applied: Some(import.position),

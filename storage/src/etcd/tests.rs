@@ -166,6 +166,7 @@ fn a_restored_store_equals_its_source_and_stays_equal() {
         open(&file).unwrap().verify_digest(&mut |_| ()).unwrap();
         let (mut restored, imported) = restore(&file, None).unwrap();
         assert_eq!(imported.keys, keys_at(&source, 0).len() as u64);
+        assert_eq!(imported.content, Some(restored.content_digest(None).unwrap()), "seed {seed}");
         assert_same(&source, &restored, seed);
         for _ in 0..20 {
             let command = random_command(&mut random, source.reader().revision());
@@ -203,6 +204,47 @@ fn the_content_digest_follows_the_data_and_not_the_progress_of_a_compaction() {
         }
     }
     assert!(unfinished > 0);
+}
+
+fn merge_of(snapshot: &Database) -> Merge {
+    Merge::new(snapshot, tempfile::tempfile().unwrap(), Arc::new(|_, _| true), &mut |_| ()).unwrap()
+}
+
+#[test]
+fn a_merge_is_imported_like_its_snapshot() {
+    for seed in 0..8 {
+        let merge = merge_of(&open(&export(&random_store(&mut Random::new(seed)))).unwrap());
+        let (mut whole, mut head) = (Vec::new(), Vec::new());
+        merge.write_snapshot(&mut whole).unwrap();
+        merge.write_head(&mut head).unwrap();
+        let rewrite = (seed % 2 == 0).then_some(Rewrite { to_revision: None, bump: 1000 });
+        let (expected, summary) = restore_with(import_snapshot, &whole, rewrite).unwrap();
+        let merged = Restorable { head: open(&head).unwrap(), merge: Some(merge) };
+        let (store, imported) = restore_with(
+            |_, disk, path, start, progress| merged.import(disk, path, start, progress),
+            &head,
+            rewrite,
+        )
+        .unwrap();
+        assert_eq!((imported, store.rolling_hash()), (summary, expected.rolling_hash()), "seed {seed}");
+        assert_eq!(imported.content.is_none(), rewrite.is_some());
+        assert_same(&expected, &store, seed);
+    }
+}
+
+#[test]
+fn a_merge_notices_that_its_snapshot_has_changed() {
+    let mut store = open_store(new_disk());
+    run(&mut store, Command::Put(put("key", b"the value".to_vec(), 0)));
+    store.checkpointer().step(true).unwrap();
+    let file = export(&store);
+    let snapshot = open(&file).unwrap();
+    let merge = merge_of(&snapshot);
+    assert!(merge.get(b"key").unwrap().unwrap().ends_with(b"the value"));
+    let offset = file.windows(9).position(|part| part == b"the value").unwrap();
+    snapshot.file().0.write_all_at(b"T", offset as u64).unwrap();
+    assert!(merge.get(b"key").unwrap_err().to_string().contains("has changed"));
+    assert!(merge.write_snapshot(&mut Vec::new()).is_err());
 }
 
 #[test]

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::hash::content::{self, ContentDigest};
 use super::hash::rolling::RollingHash;
 use super::index_file::{self, Moment};
 use super::leases::Leases;
@@ -32,7 +33,10 @@ use crate::tables::{LeaseCheckpoints, LeaseRow, Meta, Row, RowLoader, Tables, Wr
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 const BATCH_ROWS_MAX: usize = 8 * 1024;
 
-/// A database file under construction. It needs the memory of the key index, 24 bytes per row and three
+/// Number of parts in which the live keys are hashed. Each key of a part takes 28 bytes of memory.
+const HASHED_PARTS: u64 = 8;
+
+/// A database file under construction. It needs the memory of the key index, 24 bytes per row, and three
 /// batches. The file is not a valid checkpoint before [`Builder::finish`]; the caller removes it after an
 /// error.
 pub(crate) struct Builder {
@@ -47,6 +51,8 @@ pub(crate) struct Builder {
     hash: RollingHash,
     /// The checksum of each row, in revision order.
     checksums: Vec<(Revision, u32)>,
+    /// The sum of the [`ContentDigest`], without the bump row; `None` once the compact revision has moved.
+    content_sum: Option<u64>,
     /// The compact revision. Above it, the history must be complete.
     compacted: Option<u64>,
     /// The revision up to which no dead row exists.
@@ -64,7 +70,7 @@ impl Builder {
         compact_finished: Option<u64>,
     ) -> Result<Self, Fault> {
         Ok(Self {
-            loader: RowLoader::new(Tables::create(Arc::clone(&disk), path)?),
+            loader: RowLoader::new(Tables::create(Arc::clone(&disk), path)?)?,
             disk,
             batch: WriteBatch::default(),
             batch_bytes: 0,
@@ -73,6 +79,7 @@ impl Builder {
             live_changes: LiveChanges::new(compacted.unwrap_or(0)),
             hash: RollingHash::default(),
             checksums: Vec::new(),
+            content_sum: Some(0),
             compacted,
             compact_finished,
             newest: None,
@@ -129,7 +136,18 @@ impl Builder {
             // A compaction starts where the last one finished, and would never find these dead rows.
             self.compact_finished = None;
         }
-        self.checksums.push((revision, crc32fast::hash(&encoded)));
+        let crc = crc32fast::hash(&encoded);
+        self.checksums.push((revision, crc));
+        if let Some(sum) = &mut self.content_sum {
+            let is_compacted = Some(revision.main) <= self.compacted;
+            if meta.live || !is_compacted {
+                *sum = sum.wrapping_add(content::term(revision, crc));
+            }
+            if let Some(dead) = live.filter(|_| is_compacted) {
+                let (_, crc) = self.checksums[self.checksums.partition_point(|(at, _)| *at < dead.modified)];
+                *sum = sum.wrapping_sub(content::term(dead.modified, crc));
+            }
+        }
         self.hash.replace_key(kv.key, live.as_ref(), Some(&meta));
         self.batch_bytes += encoded.len();
         let row = Row { tombstone: !meta.live, previous, kv: encoded };
@@ -152,8 +170,16 @@ impl Builder {
         assert!(revision > self.revision(), "the revision must rise");
         self.compacted = Some(revision);
         self.newest = None;
+        self.content_sum = None;
         self.history = History::new(revision + 1);
         self.live_changes = LiveChanges::new(revision);
+    }
+
+    /// Returns the digest that the finished store would compute from all of its rows, unless
+    /// [`Builder::compact_at`] was called.
+    pub(crate) fn content_digest(&self, bump_row: Option<u64>) -> Option<ContentDigest> {
+        let sum = self.content_sum?.wrapping_add(bump_row.unwrap_or(0));
+        Some(ContentDigest::new(self.compacted.unwrap_or(0), self.revision(), sum))
     }
 
     /// The number of live keys.
@@ -232,14 +258,20 @@ impl Builder {
     /// Folds the live rows and the uncompacted ones into the hash, so that members that were restored from
     /// different files notice it. Dead rows are left out, because the same data can have any number of them.
     fn hash_values(&mut self) {
-        let mut fold = |(_, checksum): &(Revision, u32)| self.hash.add_record(&checksum.to_be_bytes());
+        let mut fold = |checksum: u32| self.hash.add_record(&checksum.to_be_bytes());
+        let (part_keys, mut part) = (self.index.len_live().div_ceil(HASHED_PARTS) as usize, Vec::new());
         self.index.view().for_each(&[], None, |_, meta| {
             if meta.live {
-                fold(&self.checksums[self.checksums.partition_point(|(at, _)| *at < meta.modified)]);
+                part.push((meta.modified, part.len()));
+                if part.len() == part_keys {
+                    take_checksums(&self.checksums, &mut part).into_iter().for_each(&mut fold);
+                }
             }
             ControlFlow::Continue(())
         });
-        self.checksums.iter().filter(|(at, _)| Some(at.main) > self.compacted).for_each(fold);
+        take_checksums(&self.checksums, &mut part).into_iter().for_each(&mut fold);
+        let uncompacted = self.checksums.iter().filter(|(at, _)| Some(at.main) > self.compacted);
+        uncompacted.for_each(|(_, checksum)| fold(*checksum));
     }
 
     fn is_next(&self, revision: Revision) -> bool {
@@ -248,6 +280,17 @@ impl Builder {
         });
         in_same_main || revision == Revision::new(self.revision() + 1, 0)
     }
+}
+
+/// Empties `rows`, each of which has its place in the result, and returns their checksums. It passes over all
+/// `checksums` once, because a search for each row would cost a tenth of the whole import.
+fn take_checksums(checksums: &[(Revision, u32)], rows: &mut Vec<(Revision, usize)>) -> Vec<u32> {
+    rows.sort_unstable();
+    let (mut rest, mut found) = (checksums.iter(), vec![0; rows.len()]);
+    for (revision, place) in rows.drain(..) {
+        found[place] = rest.find(|(at, _)| *at == revision).expect("each live key has a row").1;
+    }
+    found
 }
 
 /// Whether apply could write `next` for a key whose live record is `live`.

@@ -7,6 +7,7 @@
 //! The result is compacted at its revision. It keeps that revision's deletions, from which `etcdutl` takes
 //! the revision.
 
+mod base;
 mod spool;
 
 use std::collections::{BTreeMap, HashMap};
@@ -14,10 +15,12 @@ use std::fs::File;
 use std::io::{self, Write};
 
 use aws_lc_rs::digest;
+use bytes::Bytes;
 
-use self::spool::{Place, Spool};
+use self::base::{Base, Extent, Window};
+use self::spool::Spool;
 use super::buckets::{self, Hashing, Purpose};
-use super::database::Database;
+use super::database::{self, Change, Database};
 use super::export::DIGEST_BYTES;
 use super::origin::Origin;
 use super::schema;
@@ -53,14 +56,34 @@ struct Live {
     place: Place,
 }
 
-/// The state of a cluster at one moment, without its history. It needs memory for each live key, and keeps
-/// their values in a scratch file.
+/// Where the record of a live key is.
+#[derive(Clone, Copy)]
+enum Place {
+    Base(Extent),
+    Spool(spool::Place),
+}
+
+impl Place {
+    fn bytes(self) -> usize {
+        match self {
+            Self::Base(extent) => extent.bytes(),
+            Self::Spool(place) => place.bytes,
+        }
+    }
+}
+
+/// A row of the result: `Ok` with the place of a live record, or `Err` with the content of a tombstone.
+type Row<'a> = (Revision, Result<Place, &'a [u8]>);
+
+/// The state of a cluster at one moment, without its history. It needs memory for each live key. Their values
+/// stay in the snapshot's file, which it keeps open, or go to a scratch file.
 pub struct Merge {
     filter: KeyFilter,
     keys: HashMap<Box<[u8]>, Live>,
     /// The deletions of the current revision. etcd takes a snapshot's revision from its last row, so the
     /// written snapshot must include them.
     tombstones: Vec<(Revision, Vec<u8>)>,
+    snapshot: Base,
     spool: Spool,
     /// The granted TTL of each lease, by its id as bbolt orders it.
     leases: BTreeMap<u64, i64>,
@@ -121,6 +144,7 @@ impl Merge {
             filter,
             keys: HashMap::new(),
             tombstones: Vec::new(),
+            snapshot: Base::of(snapshot),
             spool: Spool::new(scratch),
             leases: leases.map(|(id, ttl)| (id.cast_unsigned(), ttl)).collect(),
             alarms: header.alarm_records(),
@@ -135,7 +159,7 @@ impl Merge {
             && change.revision.main <= last
         {
             merge.advance(change.revision.main);
-            merge.write(change.revision, &change.kv(), &change.encoded)?;
+            merge.write(change.revision, &change.kv(), &change.encoded, change.offset)?;
             progress(changes.bytes_read());
         }
         merge.advance(changes.newest().max(header.compacted.unwrap_or(0)).min(last));
@@ -157,14 +181,22 @@ impl Merge {
         self.keys.len()
     }
 
+    /// The bytes of the live keys' records.
+    pub(super) fn record_bytes(&self) -> u64 {
+        self.keys.values().map(|live| live.place.bytes() as u64).sum()
+    }
+
     /// Returns the encoded `mvccpb.KeyValue` of `key`, if it is live.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.keys.get(key).map(|live| self.spool.read(live.place)).transpose()
+        let row = self.keys.get(key).map(|live| (live.revision, Ok(live.place)));
+        Ok(self.read(Vec::from_iter(row)).next().transpose()?.map(|(_, _, record)| record.into()))
     }
 
     /// Returns the encoded `mvccpb.KeyValue` of each live key, in revision order.
     pub fn records(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-        self.rows().into_iter().filter_map(|(_, row)| Some(self.spool.read(row.ok()?)))
+        let mut rows = self.rows();
+        rows.retain(|(_, row)| row.is_ok());
+        self.read(rows).map(|row| Ok(row?.2.into()))
     }
 
     /// Applies the next record, unless the snapshot has it already.
@@ -189,7 +221,7 @@ impl Merge {
             if !continues && (self.filter)(kv.key, record.revision) {
                 return Err(misfit().into());
             }
-            self.write(Revision::new(record.revision, sub), &kv, encoded)?;
+            self.write(Revision::new(record.revision, sub), &kv, encoded, None)?;
         }
         let lease = record.lease.cast_unsigned();
         let fits = match record.cause() {
@@ -207,12 +239,28 @@ impl Merge {
 
     /// Returns the size of the snapshot that [`Merge::write_snapshot`] writes, with its digest.
     pub fn snapshot_bytes(&self) -> io::Result<u64> {
-        Ok(self.measure(self.index)?.bytes() + DIGEST_BYTES)
+        Ok(self.measure(&self.rows(), self.index)?.bytes() + DIGEST_BYTES)
     }
 
     /// Writes the state as a snapshot that is compacted at its revision. Every lease has its full TTL.
     pub fn write_snapshot(&self, output: &mut dyn Write) -> io::Result<()> {
-        self.write_at(self.index, output)
+        self.write_at(self.rows(), self.index, output)
+    }
+
+    /// As [`Merge::write_snapshot`], without the rows from before the last revision. Such a file tells all
+    /// about the state but its keys, and is only good for a [`Restorable`](super::Restorable).
+    pub fn write_head(&self, output: &mut dyn Write) -> io::Result<()> {
+        self.write_at(self.rows_where(|revision| revision.main == self.revision), self.index, output)
+    }
+
+    /// Returns the rows that [`Merge::write_head`] leaves out, checked as those of a snapshot are.
+    pub(super) fn earlier_changes(&self) -> impl Iterator<Item = io::Result<Change>> {
+        self.read(self.rows_where(|revision| revision.main < self.revision)).map(|row| {
+            let (revision, is_tombstone, value) = row?;
+            let encoded = database::record(revision, is_tombstone, &value);
+            let invalid = || io::Error::other(format!("row {revision} is not a valid key-value pair"));
+            Ok(Change { revision, encoded: encoded.ok_or_else(invalid)?, offset: None })
+        })
     }
 
     /// Returns a SHA-256 digest of the revision, keys, leases, alarms, users and roles.
@@ -228,7 +276,7 @@ impl Merge {
             }
         }
         let mut output = Digest(digest::Context::new(&digest::SHA256));
-        self.write_at(0, &mut output)?;
+        self.write_at(self.rows(), 0, &mut output)?;
         Ok(output.0.finish().as_ref().to_vec())
     }
 
@@ -239,7 +287,14 @@ impl Merge {
         }
     }
 
-    fn write(&mut self, revision: Revision, kv: &KeyValue<'_>, encoded: &[u8]) -> io::Result<()> {
+    /// Records a change. `offset` is where the snapshot has `encoded`, if it does.
+    fn write(
+        &mut self,
+        revision: Revision,
+        kv: &KeyValue<'_>,
+        encoded: &[u8],
+        offset: Option<u64>,
+    ) -> io::Result<()> {
         if !(self.filter)(kv.key, revision.main) {
             return Ok(());
         }
@@ -248,38 +303,72 @@ impl Merge {
             self.tombstones.push((revision, key_alone.to_bytes().into()));
             self.keys.remove(kv.key)
         } else {
-            let live = Live { revision, version: kv.version, place: self.spool.push(encoded)? };
+            let place = match offset {
+                Some(offset) => Place::Base(Extent::of(encoded, offset)),
+                None => Place::Spool(self.spool.push(encoded)?),
+            };
+            let live = Live { revision, version: kv.version, place };
             match self.keys.get_mut(kv.key) {
                 Some(known) => Some(std::mem::replace(known, live)),
                 None => self.keys.insert(kv.key.into(), live),
             }
         };
-        if let Some(old) = old {
-            self.spool.release(old.place);
+        if let Some(Live { place: Place::Spool(place), .. }) = old {
+            self.spool.release(place);
         }
-        self.spool.tidy(self.keys.values_mut().map(|live| &mut live.place))
+        self.spool.tidy(self.keys.values_mut().filter_map(|live| match &mut live.place {
+            Place::Spool(place) => Some(place),
+            Place::Base(_) => None,
+        }))
     }
 
-    /// Returns all rows in revision order: `Ok` with the place of a live record in the scratch file, or `Err`
-    /// with the content of a tombstone.
-    fn rows(&self) -> Vec<(Revision, Result<Place, &[u8]>)> {
+    /// Returns all rows in revision order.
+    fn rows(&self) -> Vec<Row<'_>> {
+        self.rows_where(|_| true)
+    }
+
+    fn rows_where(&self, is_wanted: impl Fn(Revision) -> bool) -> Vec<Row<'_>> {
         let live = self.keys.values().map(|live| (live.revision, Ok(live.place)));
         let dead = self.tombstones.iter().map(|(revision, row)| (*revision, Err(&row[..])));
-        let mut rows: Vec<_> = live.chain(dead).collect();
+        let mut rows: Vec<_> = live.chain(dead).filter(|(revision, _)| is_wanted(*revision)).collect();
         rows.sort_unstable_by_key(|(revision, _)| *revision);
         rows
     }
 
-    fn measure(&self, index: u64) -> io::Result<Layout> {
-        self.write_buckets(Writer::measure(), index, |place| Ok(vec![0; place.bytes]))
+    /// Returns the revision of each of `rows`, whether it is a tombstone, and its value in a snapshot.
+    fn read<'a>(&'a self, rows: Vec<Row<'a>>) -> impl Iterator<Item = io::Result<(Revision, bool, Bytes)>> {
+        let mut window = Window::default();
+        (0..rows.len()).map(move |at| {
+            let next = rows[at + 1..].iter().map_while(|(_, row)| match row {
+                Ok(Place::Base(extent)) => Some(*extent),
+                _ => None,
+            });
+            let (revision, row) = rows[at];
+            let value = match row {
+                Ok(Place::Base(extent)) => self.snapshot.read(extent, next, &mut window)?,
+                Ok(Place::Spool(place)) => self.spool.read(place)?.into(),
+                Err(tombstone) => Bytes::copy_from_slice(tombstone),
+            };
+            Ok((revision, row.is_err(), value))
+        })
     }
 
-    /// Writes a snapshot that claims the log position `index`. With 0, the term and the history id are left
-    /// out too.
-    fn write_at(&self, index: u64, output: &mut dyn Write) -> io::Result<()> {
+    fn measure(&self, rows: &[Row<'_>], index: u64) -> io::Result<Layout> {
+        let bytes = |(_, row): &Row<'_>| match row {
+            Ok(place) => place.bytes(),
+            Err(tombstone) => tombstone.len(),
+        };
+        let zeros = vec![0; rows.iter().map(bytes).max().unwrap_or(0)];
+        let blank_rows = rows.iter().map(|row| Ok((row.0, row.1.is_err(), &zeros[..bytes(row)])));
+        self.write_buckets(Writer::measure(), index, blank_rows)
+    }
+
+    /// Writes a snapshot of `rows` that claims the log position `index`. With 0, the term and the history id
+    /// are left out too.
+    fn write_at(&self, rows: Vec<Row<'_>>, index: u64, output: &mut dyn Write) -> io::Result<()> {
         let mut hashing = Hashing::new(output);
-        let writer = Writer::new(&mut hashing, self.measure(index)?)?;
-        self.write_buckets(writer, index, |place| self.spool.read(place))?;
+        let writer = Writer::new(&mut hashing, self.measure(&rows, index)?)?;
+        self.write_buckets(writer, index, self.read(rows))?;
         hashing.finish()
     }
 
@@ -287,19 +376,18 @@ impl Merge {
         &self,
         mut writer: Writer<impl Write>,
         index: u64,
-        read: impl Fn(Place) -> io::Result<Vec<u8>>,
+        rows: impl Iterator<Item = io::Result<(Revision, bool, impl AsRef<[u8]>)>>,
     ) -> io::Result<Layout> {
         buckets::write_first(&mut writer, &self.alarms, &self.auth)?;
-        let (rows, mut key) = (self.rows(), Vec::new());
-        for (revision, row) in &rows {
-            schema::encode_revision(*revision, row.is_err(), &mut key);
-            match row {
-                Ok(place) => writer.put(&key, &read(*place)?)?,
-                Err(tombstone) => writer.put(&key, tombstone)?,
-            }
+        let (mut last_main, mut key) = (0, Vec::new());
+        for row in rows {
+            let (revision, is_tombstone, value) = row?;
+            schema::encode_revision(revision, is_tombstone, &mut key);
+            writer.put(&key, value.as_ref())?;
+            last_main = revision.main;
         }
         let compacted = Some(self.revision).filter(|revision| *revision > 1);
-        if let Some(main) = compacted.filter(|main| rows.last().is_none_or(|(last, _)| last.main < *main)) {
+        if let Some(main) = compacted.filter(|main| last_main < *main) {
             // No row has the current revision, as after a restore that raised it. etcd needs a row to learn
             // the revision, so write an empty one.
             schema::encode_revision(Revision::new(main, 0), false, &mut key);

@@ -30,7 +30,7 @@ impl ContentDigest {
 
     /// Returns all fields as one number.
     pub fn value(&self) -> u64 {
-        self.sum ^ term(Revision::new(self.revision, 0), &self.compacted.to_le_bytes())
+        self.sum ^ term(Revision::new(self.revision, 0), crc32fast::hash(&self.compacted.to_le_bytes()))
     }
 }
 
@@ -52,15 +52,16 @@ pub(in crate::store) fn digest(
     for_each_row_between(shared, from, compacted, &|| true, |_, row| dead.extend(row.previous))?;
     for_each_row_between(shared, from, revision, &|| true, |at, row| {
         if at.main > compacted || !(row.tombstone || dead.contains(&at)) {
-            sum = sum.wrapping_add(term(at, &row.kv));
+            sum = sum.wrapping_add(term(at, crc32fast::hash(&row.kv)));
         }
     })?;
     Ok(ContentDigest::new(compacted, revision, sum))
 }
 
-/// Returns one row's part of the sum. The multiplication keeps the errors of two rows from cancelling.
-fn term(revision: Revision, record: &[u8]) -> u64 {
-    let checksum = u64::from(crc32fast::hash(record)) << 32 | u64::from(revision.sub);
+/// Returns the part of the sum for a row whose record has the CRC-32 `crc`. The multiplication keeps the
+/// errors of two rows from cancelling.
+pub(in crate::store) fn term(revision: Revision, crc: u32) -> u64 {
+    let checksum = u64::from(crc) << 32 | u64::from(revision.sub);
     let mixed = (checksum ^ revision.main).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed ^ mixed >> 29
 }

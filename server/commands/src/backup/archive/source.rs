@@ -20,7 +20,7 @@ use kelson_shared::base::write_behind::write_behind;
 use kelson_shared::config::archive::Location;
 use kelson_shared::config::flags::quantity;
 use kelson_storage::archive::Boundary;
-use kelson_storage::etcd::{Database, KeyFilter, Merge};
+use kelson_storage::etcd::{Database, KeyFilter, Merge, Restorable};
 
 use crate::backup::put_back::Position;
 use crate::common::cluster_directory::ARCHIVE_VARIABLE;
@@ -303,27 +303,27 @@ impl Source {
     }
 }
 
-/// Returns the state of all keys at `target` as a snapshot, in an encrypted temporary file, and
+/// Returns the state of all keys at `target`, whose temporary files are encrypted, and
 /// [`Source::highest_revision`]. It tells `output` which moment that is.
 pub(in crate::backup) fn snapshot(
     archive: &Archive,
     identity: &Identity,
     target: Target,
     output: &mut dyn Write,
-) -> Result<(Database, u64), CommandError> {
+) -> Result<(Restorable, u64), CommandError> {
     let source = Source::open(archive, identity, std::env::temp_dir())?;
     let Restored { merge, id, time_ms, .. } = source.restore(target, &with_prefix(Vec::new()))?;
     let write = || {
         let mut file = InputFile::temporary(&source.reader.scratch, true)?;
-        let bar = progress::bar("writing", merge.snapshot_bytes()?);
-        write_behind(&mut file, |output| merge.write_snapshot(&mut progress::Counted::new(output, bar)))??;
+        write_behind(&mut file, |output| merge.write_head(output))??;
         Ok(file)
     };
     let file = write().map_err(|error| source.reader.scratch_failed(&error).to_string())?;
     let name = Path::new("the exported snapshot");
     let (revision, time) = (merge.revision(), time::format(time_ms));
     writeln!(output, "the data is that of revision {revision} of timeline {id}, as of {time}")?;
-    Ok((Database::open(&file.into_disk(name)?, name)?, source.highest_revision()))
+    let head = Database::open(&file.into_disk(name)?, name)?;
+    Ok((Restorable { head, merge: Some(merge) }, source.highest_revision()))
 }
 
 /// Parses the operand. clap does not, because its error would quote a URL that may have credentials.

@@ -55,12 +55,6 @@ pub struct Input {
     pub(crate) staleness: Option<String>,
 }
 
-impl From<Database> for Input {
-    fn from(database: Database) -> Self {
-        Self { database, rescue_report: None, staleness: None }
-    }
-}
-
 impl Input {
     /// Opens the file, stream or data directory at `path`. All but a plain snapshot file is
     /// first written to a temporary file in `scratch`, encrypted if the caller `encrypts`.
@@ -101,7 +95,7 @@ impl Input {
                 &unpacker,
             );
         }
-        Ok(Database::open(&disk, name)?.into())
+        Ok(Self { database: Database::open(&disk, name)?, rescue_report: None, staleness: None })
     }
 
     /// As [`Input::open`] with the temporary directory of the environment, and verifies the digest if there

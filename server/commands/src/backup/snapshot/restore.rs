@@ -129,19 +129,20 @@ pub(super) fn run(arguments: &RestoreFlags, output: &mut dyn Write) -> Result<()
     if keys.ids().next().is_none() {
         refuse_encrypted(&config)?;
     }
-    let (input, archived_revision) = if let Some(target) = arguments.at {
+    let (mut data, archived_revision, rescue_report) = if let Some(target) = arguments.at {
         let archive =
             Archive { url: arguments.file.display().to_string(), timeline: arguments.timeline.clone() };
-        let (database, highest_revision) =
-            source::snapshot(&archive, &arguments.input.identity, target, output)?;
-        (database.into(), highest_revision)
+        let (data, highest_revision) = source::snapshot(&archive, &arguments.input.identity, target, output)?;
+        (data, highest_revision, None)
     } else {
-        (Input::open(&arguments.file, &arguments.input, restore.scratch(), keys.active_id().is_some())?, 0)
+        let input =
+            Input::open(&arguments.file, &arguments.input, restore.scratch(), keys.active_id().is_some())?;
+        if let Some(refusal) = input.staleness.filter(|_| !arguments.allow_stale) {
+            return Err(CommandError::Failed(refusal));
+        }
+        (input.database.into(), 0, input.rescue_report)
     };
-    let Input { database: mut snapshot, rescue_report, staleness } = input;
-    if let Some(refusal) = staleness.filter(|_| !arguments.allow_stale) {
-        return Err(CommandError::Failed(refusal));
-    }
+    let snapshot = &mut data.head;
     if should_verify_digest && !snapshot.has_digest() {
         return Err(input::missing_digest(&arguments.file));
     }
@@ -152,7 +153,7 @@ pub(super) fn run(arguments: &RestoreFlags, output: &mut dyn Write) -> Result<()
         allows_weaker_auth: arguments.allow_weaker_auth,
     };
     let auth_notices = match &old_member {
-        Some(member) => member.users.carry_over(&mut snapshot, rules)?.notices,
+        Some(member) => member.users.carry_over(snapshot, rules)?.notices,
         None if arguments.replace && snapshot.header().auth.is_enabled() => {
             vec![OLD_PASSWORDS_WARNING.to_owned()]
         }
@@ -161,10 +162,10 @@ pub(super) fn run(arguments: &RestoreFlags, output: &mut dyn Write) -> Result<()
     // Clients may have seen every revision up to that of the data that is replaced, and those in the archive.
     let old_revision = old_member.as_ref().map_or(0, |member| member.revision).max(archived_revision);
     if let Some(flags) = revision_flags.filter(|_| arguments.at.is_some()) {
-        flags.check_above_archive(&snapshot, archived_revision, old_revision)?;
+        flags.check_above_archive(snapshot, archived_revision, old_revision)?;
     }
     let revision_plan =
-        revision_flags.map(|flags| flags.resolve(&snapshot, &cluster, old_revision)).transpose()?;
+        revision_flags.map(|flags| flags.resolve(snapshot, &cluster, old_revision)).transpose()?;
     let rewrite = revision_plan.map(|plan| plan.rewrite);
     let added_revisions = rewrite.map_or(0, |rewrite| rewrite.bump);
     if let Some(old_member) = old_member {
@@ -175,11 +176,11 @@ pub(super) fn run(arguments: &RestoreFlags, output: &mut dyn Write) -> Result<()
     }
 
     let (imported, old_files_dir) = restore.run(
-        &snapshot,
+        &data,
         &cluster,
         rewrite,
         should_verify_digest,
-        &mut progress::bar("restoring", snapshot.bytes()),
+        &mut progress::bar("restoring", data.bytes()),
     )?;
     writeln!(
         output,

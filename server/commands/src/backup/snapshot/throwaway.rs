@@ -9,7 +9,7 @@ use kelson_migration::restore::Restore;
 use kelson_shared::config::Config;
 use kelson_shared::config::bootstrap::Bootstrap;
 use kelson_storage::encoding::Encoding;
-use kelson_storage::etcd::Database;
+use kelson_storage::etcd::Restorable;
 
 use super::input::{Input, InputFlags};
 use crate::backup::archive::source::{self, Archive};
@@ -33,7 +33,7 @@ pub struct BackupFlags {
 }
 
 /// A verified snapshot. Its temporary files have no names, and are encrypted.
-pub struct Backup(Database);
+pub struct Backup(Restorable);
 
 impl BackupFlags {
     pub fn is_given(&self) -> bool {
@@ -56,7 +56,7 @@ impl BackupFlags {
             _ if self.at.is_some() || self.timeline.is_some() => {
                 Err(CommandError::syntax("--at and --timeline need the URL of an archive in --from"))
             }
-            Some(path) => Ok(Some(Backup(Input::open_verified(&PathBuf::from(path), &self.input)?))),
+            Some(path) => Ok(Some(Backup(Input::open_verified(&PathBuf::from(path), &self.input)?.into()))),
             None => Ok(None),
         }
     }
@@ -64,7 +64,7 @@ impl BackupFlags {
 
 impl Backup {
     pub fn has_auth(&self) -> bool {
-        self.0.header().auth.is_enabled()
+        self.0.head.header().auth.is_enabled()
     }
 
     /// Creates the data directory of the member `config`, with the revisions of the backup.
