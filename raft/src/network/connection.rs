@@ -10,13 +10,14 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use kelson_proto::peer::{self, HistoryReport};
 use kelson_storage::feature_level::FeatureLevel;
+use kelson_storage::snapshot;
 use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::directory::Directory;
 use super::frame::{FrameReader, FrameWriter, Kind, PROTOCOL_VERSION, Purpose};
 use super::link::Links;
-use super::release::RELEASE;
+use super::release::{self, RELEASE};
 use super::sources::{Source, Sources, Verdict};
 use super::transport::{Reader, Transport, Writer};
 use crate::amnesia::{AmnesiaGuard, Exchange};
@@ -160,6 +161,8 @@ pub(crate) struct Connection {
     pub(crate) writer: FrameWriter,
     /// Number of the highest feature level that the peer supports.
     pub(crate) feature_level_max: u32,
+    /// The newest version of the snapshot stream that the peer reads.
+    pub(crate) snapshot_version: snapshot::Version,
     /// Counts it among the connections to the peer.
     pub(super) open: Option<OpenConnection>,
 }
@@ -324,6 +327,7 @@ impl Connection {
             reader,
             writer,
             feature_level_max: answer.feature_level_max,
+            snapshot_version: release::snapshot_version(&answer.release),
             open: Some(OpenConnection::new(peer)),
         })
     }
@@ -334,6 +338,7 @@ impl Connection {
             reader: FrameReader::new(reader),
             writer: FrameWriter::new(writer),
             feature_level_max: 0,
+            snapshot_version: snapshot::Version::PlainRows,
             open: None,
         }
     }

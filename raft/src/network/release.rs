@@ -3,6 +3,7 @@
 use std::io;
 
 use kelson_proto::peer;
+use kelson_storage::snapshot::Version;
 
 use super::peer_status::RELEASE_CHARS_MAX;
 
@@ -27,6 +28,11 @@ fn series(release: &str) -> Option<(u64, u64)> {
 /// Whether `release` is a version from before [`PREVIOUS_RELEASE`].
 pub fn is_too_old(release: &str) -> bool {
     series(release).is_some_and(|own| Some(own) < series(PREVIOUS_RELEASE))
+}
+
+/// Returns the newest version of the snapshot stream that a member of `release` reads.
+pub(crate) fn snapshot_version(release: &str) -> Version {
+    if series(release) >= Some((0, 12)) { Version::StoredRows } else { Version::PlainRows }
 }
 
 /// Whether the versions `one` and `other` show that a release lies between them.
@@ -88,6 +94,12 @@ mod tests {
         for release in [PREVIOUS_RELEASE, RELEASE, "0.100.0", "1.0.0", "", "0", "unknown"] {
             assert!(!is_too_old(release), "{release}");
         }
+    }
+
+    #[test]
+    fn only_a_release_that_reads_stored_rows_gets_them() {
+        assert_eq!(["0.11.0", "0.11.9", ""].map(snapshot_version), [Version::PlainRows; 3]);
+        assert_eq!([RELEASE, "0.100.0", "1.0.0"].map(snapshot_version), [Version::StoredRows; 3]);
     }
 
     #[test]

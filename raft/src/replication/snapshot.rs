@@ -84,7 +84,7 @@ impl PeerClient {
         let bound = self.network.context.reply_timeout;
         // Opening the snapshot forces a checkpoint, which can start a purge.
         let transfer = self.network.snapshot_receivers.begin(self.target, named);
-        let image = self.network.snapshots.open().await?;
+        let image = self.network.snapshots.open(connection.snapshot_version).await?;
         let hold = self.network.holds.register("snapshot for a peer");
         connection.writer.put(Kind::SnapshotBegin, &begin_message(vote, &image)?);
         connection.writer.flush_within(bound).await?;

@@ -14,7 +14,7 @@ use kelson_storage::error::Fault;
 use kelson_storage::fail_point;
 use kelson_storage::revision::LogPosition;
 use kelson_storage::snapshot;
-use kelson_storage::snapshot::ImageWriter;
+use kelson_storage::snapshot::{ImageWriter, Version};
 use kelson_storage::store::ReceivedIndex;
 use kelson_storage::sys::pass_thread::PassThread;
 use kelson_storage::tables::Tables;
@@ -42,7 +42,7 @@ pub(crate) enum SnapshotData {
 pub(crate) struct SnapshotSource {
     storage: StorageThread,
     executor: Executor,
-    open: Arc<dyn Fn() -> Result<ImageWriter, Fault> + Send + Sync>,
+    open: Arc<dyn Fn(Version) -> Result<ImageWriter, Fault> + Send + Sync>,
 }
 
 impl SnapshotSource {
@@ -50,16 +50,16 @@ impl SnapshotSource {
     pub(crate) fn new(
         storage: StorageThread,
         executor: Executor,
-        open: Arc<dyn Fn() -> Result<ImageWriter, Fault> + Send + Sync>,
+        open: Arc<dyn Fn(Version) -> Result<ImageWriter, Fault> + Send + Sync>,
     ) -> Self {
         Self { storage, executor, open }
     }
 
-    /// Forces a durable checkpoint and opens it for reading.
-    pub(crate) async fn open(&self) -> io::Result<ImageWriter> {
+    /// Forces a durable checkpoint and opens it as a stream of `version`.
+    pub(crate) async fn open(&self, version: Version) -> io::Result<ImageWriter> {
         self.storage.checkpoint().await.ok_or_else(|| io::Error::other("the storage thread has stopped"))?;
         let open = self.open.clone();
-        Ok(self.executor.blocking(move || open()).await?)
+        Ok(self.executor.blocking(move || open(version)).await?)
     }
 
     /// Returns the thread on which all frames of `image` are read.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
-    END, FORMAT_VERSION, FRAME_HEADER_BYTES, LEASE, MAGIC, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, ROW, STATE,
-    STREAM_HEADER_BYTES, advance,
+    DICTIONARY, END, FRAME_HEADER_BYTES, LEASE, MAGIC, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, ROW, STATE,
+    STREAM_HEADER_BYTES, Version, advance,
 };
 use crate::disk::Disk;
 use crate::error::Fault;
@@ -17,8 +17,7 @@ use crate::store::IndexCollector;
 use crate::tables::schema::fields::Fields;
 use crate::tables::schema::lease::decode_ttls;
 use crate::tables::schema::meta::{self, BadMeta};
-use crate::tables::schema::row;
-use crate::tables::{BatchLoader, LeaseCheckpoints, Meta, Tables, WriteBatch};
+use crate::tables::{BatchLoader, Dictionary, Meta, Tables};
 
 /// Bytes of records that are collected before they are written to the new file.
 const WRITE_BYTES: usize = 2 * 1024 * 1024;
@@ -51,10 +50,6 @@ pub struct ImageReader {
     pending: BytesMut,
     /// The state record, once it has come.
     state: Option<State>,
-    batch: WriteBatch,
-    /// The remaining TTLs of the leases in `batch`.
-    remaining: LeaseCheckpoints,
-    batch_bytes: usize,
     leases: u64,
     rows: u64,
     newest_row: Option<Revision>,
@@ -82,16 +77,13 @@ impl ImageReader {
             parsed: 0,
             pending: BytesMut::new(),
             state: None,
-            batch: WriteBatch::default(),
-            remaining: LeaseCheckpoints::new(),
-            batch_bytes: 0,
             leases: 0,
             rows: 0,
             newest_row: None,
             ended: false,
         };
         let tables = Tables::create_with_cache(Arc::clone(&reader.disk), temporary, CACHE_BYTES)?;
-        reader.loader = Some(BatchLoader::new(tables));
+        reader.loader = Some(BatchLoader::new(tables)?);
         Ok(reader)
     }
 
@@ -140,12 +132,11 @@ impl ImageReader {
         if !self.ended || !self.pending.is_empty() {
             return Err(self.refused("the end record is missing"));
         }
-        let (batch, remaining) = self.take_batch();
         crate::fail_point!("raftBeforeSaveSnap");
-        self.loader.take().expect("taken only here").close_with(batch, remaining)?;
+        let meta = self.loader.take().expect("taken only here").close()?;
         crate::fail_point!("raftAfterSaveSnap");
         self.finished = true;
-        Ok((std::mem::take(&mut self.batch.meta), self.index.take()))
+        Ok((meta, self.index.take()))
     }
 
     /// Takes one record, or the header, off what is pending; false if there is none that is whole.
@@ -168,8 +159,9 @@ impl ImageReader {
         let body = self.pending.split_to(record_bytes).freeze();
         self.record(kind, &body[RECORD_HEADER_BYTES..])?;
         self.parsed += record_bytes as u64;
-        if self.batch_bytes >= WRITE_BYTES || self.batch.rows.len() >= WRITE_ROWS_MAX {
-            self.write_batch()?;
+        let (rows, bytes) = self.loader().unwritten();
+        if bytes >= WRITE_BYTES || rows >= WRITE_ROWS_MAX {
+            self.loader().write()?;
         }
         Ok(true)
     }
@@ -184,7 +176,7 @@ impl ImageReader {
         }
         header.advance(MAGIC.len());
         let version = header.get_u32();
-        if version != FORMAT_VERSION {
+        if ![Version::PlainRows as u32, Version::StoredRows as u32].contains(&version) {
             return Err(self.other_version("stream", version));
         }
         self.parsed = STREAM_HEADER_BYTES as u64;
@@ -195,6 +187,7 @@ impl ImageReader {
         let taken = match kind {
             STATE => self.state_record(body)?,
             LEASE => self.lease_record(body),
+            DICTIONARY => self.dictionary_record(body),
             ROW => self.row_record(body),
             END => self.end_record(body),
             _ => None,
@@ -209,8 +202,7 @@ impl ImageReader {
         match meta::decode(body) {
             Ok((meta, counts)) => {
                 self.index = self.collects_index.then(|| IndexCollector::new(&meta));
-                // Its feature level decides whether the rows are compressed.
-                self.batch.meta = meta;
+                self.loader().set_state(meta);
                 self.state = Some(State { leases: counts.leases, rows: counts.rows });
                 Ok(Some(()))
             }
@@ -225,11 +217,17 @@ impl ImageReader {
         }
         let mut fields = Fields(body);
         let (lease, remaining) = decode_ttls(fields.i64()?, fields)?;
-        self.remaining.extend(remaining.map(|seconds| (lease.id, seconds)));
-        self.batch.leases_put.push(lease);
-        self.batch_bytes += body.len();
+        self.loader().add_lease(lease, remaining);
         self.leases += 1;
         Some(())
+    }
+
+    fn dictionary_record(&mut self, body: &[u8]) -> Option<()> {
+        if self.ended || self.state.is_none() || self.rows > 0 {
+            return None;
+        }
+        let (&number, content) = body.split_first()?;
+        self.loader().add_dictionary(Dictionary { number, content: content.to_vec() })
     }
 
     fn row_record(&mut self, body: &[u8]) -> Option<()> {
@@ -241,15 +239,13 @@ impl ImageReader {
         if self.newest_row.is_some_and(|newest| newest >= revision) {
             return None;
         }
-        let row = row::decode(key, value)?;
+        let row = self.loader.as_mut()?.add_row(revision, value)?;
         if let Some(index) = &mut self.index
-            && index.push(revision, &row).is_err()
+            && index.push(revision, row).is_err()
         {
             // The store then reads the rows from the file, and reports the one that is wrong.
             self.index = None;
         }
-        self.batch.rows.push((revision, Arc::new(row)));
-        self.batch_bytes += body.len();
         self.newest_row = Some(revision);
         self.rows += 1;
         Some(())
@@ -268,18 +264,8 @@ impl ImageReader {
         whole.then_some(())
     }
 
-    fn write_batch(&mut self) -> Result<(), Fault> {
-        let (batch, remaining) = self.take_batch();
-        let loader = self.loader.as_mut().expect("taken only at the end");
-        loader.write_with(batch, remaining)
-    }
-
-    /// Returns what has been collected for the next write, and begins a new batch with the same state.
-    fn take_batch(&mut self) -> (WriteBatch, LeaseCheckpoints) {
-        let next = WriteBatch { meta: self.batch.meta.clone(), ..WriteBatch::default() };
-        let batch = std::mem::replace(&mut self.batch, next);
-        self.batch_bytes = 0;
-        (batch, std::mem::take(&mut self.remaining))
+    fn loader(&mut self) -> &mut BatchLoader {
+        self.loader.as_mut().expect("taken only at the end")
     }
 
     fn refused(&self, why: &str) -> Fault {

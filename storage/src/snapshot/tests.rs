@@ -242,6 +242,34 @@ fn a_stream_that_is_no_image_is_refused_behind_its_checksums() {
 }
 
 #[test]
+fn a_dictionary_that_no_database_can_have_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("target");
+    let stream = image(&database(&directory.path().join("source"), &[]))[0][FRAME_HEADER_BYTES..].to_vec();
+    let state_bytes = u32::from_be_bytes(stream[STREAM_HEADER_BYTES + 1..][..4].try_into().unwrap());
+    let state = &stream[..STREAM_HEADER_BYTES + RECORD_HEADER_BYTES + state_bytes as usize];
+    let is_taken = |dictionaries: &[(u8, Vec<u8>)]| {
+        let mut stream = state.to_vec();
+        for (number, content) in dictionaries {
+            stream.push(DICTIONARY);
+            stream.extend((1 + content.len() as u32).to_be_bytes());
+            stream.push(*number);
+            stream.extend(content);
+        }
+        let frame = [&0u32.to_be_bytes()[..], &advance(0, 0, &stream).to_be_bytes(), &stream].concat();
+        ImageReader::create(disk(), &path).unwrap().feed(frame.into()).is_ok()
+    };
+    let numbered = |count: u8| Vec::from_iter((1..=count).map(|number| (number, vec![7; 100])));
+    assert!(is_taken(&numbered(16)));
+    assert!(!is_taken(&numbered(17)));
+    assert!(!is_taken(&[(0, vec![7; 100])]));
+    assert!(!is_taken(&[numbered(1), numbered(1)].concat()));
+    assert!(!is_taken(&[(1, vec![7; 200_000])]));
+    let with_corrupt_tables = [&[0x37, 0xa4, 0x30, 0xec, 1, 0, 0, 0][..], &[0xff; 100]].concat();
+    assert!(!is_taken(&[(1, with_corrupt_tables)]));
+}
+
+#[test]
 fn leftovers_are_removed_and_nothing_else() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("source");

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    END, FORMAT_VERSION, FRAME_HEADER_BYTES, LEASE, MAGIC, RECORD_HEADER_BYTES, ROW, STATE, advance,
+    DICTIONARY, END, FRAME_HEADER_BYTES, LEASE, MAGIC, RECORD_HEADER_BYTES, ROW, STATE, Version, advance,
 };
 use crate::error::Fault;
 use crate::limits::SNAPSHOT_FRAME_BYTES;
 use crate::mutant;
 use crate::revision::Revision;
 use crate::tables::schema::{meta, row};
-use crate::tables::{LeaseRow, Leases, Meta, ReadTxn, Row, Rows, Tables};
+use crate::tables::{LeaseRow, Leases, Meta, ReadTxn, Rows, Tables};
 
 /// The part of the stream that a full frame carries.
 const PART_BYTES_MAX: usize = SNAPSHOT_FRAME_BYTES - FRAME_HEADER_BYTES;
@@ -25,6 +25,7 @@ const PART_BYTES_MAX: usize = SNAPSHOT_FRAME_BYTES - FRAME_HEADER_BYTES;
 /// for anything.
 pub struct ImageWriter {
     meta: Meta,
+    version: Version,
     estimated_bytes: u64,
     section: Section,
     tables: Arc<ReadTxn>,
@@ -50,6 +51,11 @@ enum Section {
 impl ImageWriter {
     /// Starts the image of what `tables` holds now.
     pub fn new(tables: &Tables) -> Result<Self, Fault> {
+        Self::of_version(tables, Version::StoredRows)
+    }
+
+    /// As [`ImageWriter::new`], for a receiver that reads no later `version`.
+    pub fn of_version(tables: &Tables, version: Version) -> Result<Self, Fault> {
         let tables = tables.newest();
         let (mut meta, mut counts) = tables.state()?;
         // Where this member's log ends is nothing to whom the image is for.
@@ -60,8 +66,13 @@ impl ImageWriter {
             counts.leases = 0;
             section = Section::Rows(tables.rows(Revision::default())?);
         }
+        let (row_bytes, dictionaries) = match version {
+            Version::PlainRows => (counts.row_bytes, Vec::new()),
+            Version::StoredRows => (counts.row_bytes.min(counts.stored_bytes()), tables.dictionaries()?),
+        };
         let mut writer = Self {
-            estimated_bytes: counts.row_bytes + counts.rows * RECORD_HEADER_BYTES as u64,
+            version,
+            estimated_bytes: row_bytes + counts.rows * RECORD_HEADER_BYTES as u64,
             section,
             tables,
             pending: BytesMut::new(),
@@ -74,10 +85,15 @@ impl ImageWriter {
             meta,
         };
         writer.pending.put_slice(&MAGIC);
-        writer.pending.put_u32(FORMAT_VERSION);
+        writer.pending.put_u32(version as u32);
         let state = meta::encode(&writer.meta, counts);
         writer.begin_record(STATE, state.len());
         writer.pending.put_slice(&state);
+        for dictionary in dictionaries {
+            writer.begin_record(DICTIONARY, 1 + dictionary.content.len());
+            writer.pending.put_u8(dictionary.number);
+            writer.pending.put_slice(&dictionary.content);
+        }
         Ok(writer)
     }
 
@@ -122,10 +138,19 @@ impl ImageWriter {
                 Some((lease, remaining)) => self.put_lease(lease, remaining),
                 None => self.section = Section::Rows(self.tables.rows(Revision::default())?),
             },
-            Section::Rows(rows) => match rows.next()? {
-                Some((revision, row)) => self.put_row(revision, &row),
-                None => self.put_end(),
-            },
+            Section::Rows(rows) => {
+                let revision = match self.version {
+                    Version::StoredRows => rows.next_value(&mut self.value)?,
+                    Version::PlainRows => rows.next()?.map(|(revision, row)| {
+                        row::encode(revision, &row, &mut self.value);
+                        revision
+                    }),
+                };
+                match revision {
+                    Some(revision) => self.put_row(revision),
+                    None => self.put_end(),
+                }
+            }
             Section::Ended => return Ok(false),
         }
         Ok(true)
@@ -141,8 +166,8 @@ impl ImageWriter {
         self.leases += 1;
     }
 
-    fn put_row(&mut self, revision: Revision, row: &Row) {
-        row::encode(revision, row, &mut self.value);
+    /// Appends the row whose value is in `self.value`.
+    fn put_row(&mut self, revision: Revision) {
         self.begin_record(ROW, Revision::ENCODED_BYTES + self.value.len());
         self.pending.put_slice(&revision.to_bytes());
         self.pending.put_slice(&self.value);

@@ -51,6 +51,7 @@ mod write;
 pub(crate) use allowance::DELETION_BYTES;
 use block::layout::BLOCK_BYTES;
 pub(crate) use block::warming::WarmingThread;
+pub(crate) use codec::Dictionary;
 use codec::{Decoder, Encoder};
 use engine::Engine;
 use engine::bulk_read::BulkReader;

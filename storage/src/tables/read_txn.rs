@@ -9,7 +9,7 @@ use bytes::Bytes;
 use redb::{OwnedRange, ReadOnlyTable, ReadableDatabase, ReadableTable, TableError};
 
 use super::block::file::BlockFile;
-use super::codec::Decoder;
+use super::codec::{Decoder, Dictionary};
 use super::engine::bulk_read::{BulkReader, BulkScan};
 use super::engine::{
     DICTIONARIES, Engine, LEASES, META, PIECES, PieceKey, REVISIONS, RevisionKey, STATE, fault,
@@ -82,11 +82,20 @@ impl ReadTxn {
         self.file.path()
     }
 
-    /// Returns the table value of dictionary `number`, unverified.
-    pub(super) fn dictionary(&self, number: u8) -> Result<Option<Vec<u8>>, Fault> {
+    /// Returns the verified dictionary `number`, whose key `decoder` has.
+    pub(super) fn dictionary(&self, decoder: &Decoder, number: u8) -> Result<Dictionary, Fault> {
         let found = self.dictionaries.as_ref().map_or(Ok(None), |table| table.get(number));
         let found = found.map_err(|error| fault(&self.file, error))?;
-        Ok(found.map(|value| value.value().to_vec()))
+        let content = found.and_then(|value| decoder.open_dictionary(number, value.value()));
+        Ok(Dictionary { number, content: content.ok_or_else(|| self.damaged_dictionary(number))? })
+    }
+
+    /// Returns all dictionaries. The active one is the last.
+    pub(crate) fn dictionaries(&self) -> Result<Vec<Dictionary>, Fault> {
+        let (_, _, file) = self.state_and_encoding()?;
+        let mut numbers = Vec::from_iter(file.dictionaries.into_keys());
+        numbers.sort_by_key(|number| *number == file.active_dictionary);
+        numbers.into_iter().map(|number| self.dictionary(&self.decoder, number)).collect()
     }
 
     /// The state that the tables hold, and how much of it there is.
@@ -197,8 +206,7 @@ impl ReadTxn {
 
     /// Decrypts and decompresses a row.
     fn decode(&self, revision: Revision, stored: Stored<'_>) -> Result<Row, Fault> {
-        let row = self.decoder.row(revision, stored, None);
-        row.ok_or_else(|| self.damaged(&format!("row {revision} cannot be decrypted or decompressed")))
+        self.decoder.row(revision, stored, None).ok_or_else(|| self.undecodable(revision))
     }
 
     /// The row with this key and value, as it is stored.
@@ -294,6 +302,14 @@ impl ReadTxn {
         self.damaged(&format!("row {revision} fails its checksum"))
     }
 
+    pub(super) fn damaged_dictionary(&self, number: u8) -> Fault {
+        self.damaged(&format!("dictionary {number} is missing or corrupt"))
+    }
+
+    fn undecodable(&self, revision: Revision) -> Fault {
+        self.damaged(&format!("row {revision} cannot be decrypted or decompressed"))
+    }
+
     fn damaged(&self, what: &str) -> Fault {
         Fault::damaged(self.file.path(), 0, what)
     }
@@ -330,6 +346,31 @@ impl Rows {
 
     /// As [`Rows::next`], but a row whose record exceeds `bytes_max` ends the scan without being decoded.
     pub(super) fn next_within(&mut self, bytes_max: usize) -> Result<Option<(Revision, Row)>, Fault> {
+        let mut zeros = self.zeros.take();
+        let row = self.read_next(bytes_max, |tables, revision, stored| {
+            Self::decode(tables, &mut zeros, revision, stored)
+        });
+        self.zeros = zeros;
+        row
+    }
+
+    /// Writes the table value of the next row into `value`, without encryption and without overflow pages. A
+    /// compressed row stays so. Returns the row's revision.
+    pub(crate) fn next_value(&mut self, value: &mut Vec<u8>) -> Result<Option<Revision>, Fault> {
+        self.read_next(usize::MAX, |tables, revision, stored| {
+            let stored =
+                tables.decoder.decrypt(revision, stored).ok_or_else(|| tables.undecodable(revision))?;
+            row::encode_whole(revision, &stored, value);
+            Ok(revision)
+        })
+    }
+
+    /// Passes the next row to `read`, after verifying its checksum.
+    fn read_next<T>(
+        &mut self,
+        bytes_max: usize,
+        read: impl FnOnce(&ReadTxn, Revision, Stored<'_>) -> Result<T, Fault>,
+    ) -> Result<Option<T>, Fault> {
         let is_too_large = |size: Option<RowSize>| size.is_some_and(|size| size.kv_bytes > bytes_max);
         let tables = &self.tables;
         if let Some(bulk) = &mut self.bulk {
@@ -339,7 +380,7 @@ impl Rows {
             if let Some((revision, stored)) = bulk.next()? {
                 self.found += 1;
                 self.rest = Bound::Excluded(revision.to_bytes());
-                return Self::decode(tables, &mut self.zeros, revision, stored).map(Some);
+                return read(tables, revision, stored).map(Some);
             }
             self.bulk = None;
         }
@@ -361,7 +402,7 @@ impl Rows {
             return Ok(None);
         }
         let stored = tables.stored(key.value(), value.value())?;
-        Self::decode(tables, &mut self.zeros, Revision::from_bytes(*key.value()), stored).map(Some)
+        read(tables, Revision::from_bytes(*key.value()), stored).map(Some)
     }
 
     /// Decodes `stored`, unless `zeros` stand in for its record.

@@ -75,7 +75,7 @@ pub(super) async fn start_consensus(
     let snapshots = SnapshotSource::new(
         state.storage.clone(),
         base.environment.executor.clone(),
-        Arc::new(move || ImageWriter::new(&reader.tables())),
+        Arc::new(move |version| ImageWriter::of_version(&reader.tables(), version)),
     );
     let evidence = Arc::new(LeaderEvidence::default());
     let waiting_peers = Arc::<WaitingPeers>::default();

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use zstd::zstd_safe::{DCtx, DDict, WriteBuf};
+use zstd::zstd_safe::{CDict, DCtx, DDict, WriteBuf};
 
+use super::{DICTIONARIES_MAX, DICTIONARY_BYTES_MAX, Dictionary, LEVEL};
 use crate::encoding::{COMPRESSED_BYTES_MAX, Key, Keyring, Purpose};
 use crate::revision::Revision;
-use crate::tables::schema::row::{Compressed, Row, Stored};
+use crate::tables::schema::dictionary;
+use crate::tables::schema::row::{Compressed, Head, Row, Stored};
 
 /// Bytes of the buffers that the rows of a bulk read share.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -35,6 +37,34 @@ impl Decoder {
         Self { keyring, ..Self::default() }
     }
 
+    /// Returns a decoder for rows that are not encrypted.
+    pub(in crate::tables) fn of_plaintext() -> Self {
+        Self { slots: vec![None], ..Self::default() }
+    }
+
+    /// Adds a dictionary of another database. Returns `None` if no database can have it beside the earlier
+    /// ones.
+    pub(in crate::tables) fn add_dictionary(
+        &mut self,
+        Dictionary { number, content }: &Dictionary,
+    ) -> Option<()> {
+        let fits = *number != 0
+            && self.dictionaries.len() <= DICTIONARIES_MAX
+            && content.len() <= DICTIONARY_BYTES_MAX;
+        // The encoder needs the other form, which zstd checks in its own way.
+        fits.then(|| CDict::try_create(content, LEVEL)).flatten()?;
+        self.dictionaries.insert(*number, Arc::new(DDict::try_create(content)?)).is_none().then_some(())
+    }
+
+    /// Returns the content of dictionary `number` from its table value, or `None` if that is corrupt.
+    pub(in crate::tables) fn open_dictionary(&self, number: u8, value: &[u8]) -> Option<Vec<u8>> {
+        let (slot, content) = dictionary::decode(number, value)?;
+        match self.slots.get(usize::from(slot))? {
+            Some(key) => key.open(Purpose::Dictionary, (0, number.into()), &[], content.to_vec()),
+            None => Some(content.to_vec()),
+        }
+    }
+
     /// Returns the row that `stored` holds, or `None` if it is corrupt. Rows that are decoded with the same
     /// `chunk` share buffers, each of which lives until all its rows are dropped.
     pub(in crate::tables) fn row(
@@ -43,16 +73,7 @@ impl Decoder {
         stored: Stored<'_>,
         chunk: Option<&mut BytesMut>,
     ) -> Option<Row> {
-        let Stored { head, payload } = stored;
-        let payload = match head.key_slot {
-            Some(slot) => {
-                let key = self.slots.get(usize::from(slot))?.as_ref()?;
-                let position = (revision.main, revision.sub);
-                Cow::Owned(key.open(Purpose::Row, position, &head.context(), payload.into_owned())?)
-            }
-            // Without this check, a forged plaintext row would pass in an encrypted file.
-            None => self.slots.iter().any(Option::is_none).then_some(payload)?,
-        };
+        let Stored { head, payload } = self.decrypt(revision, stored)?;
         let kv = match (head.compressed, payload, chunk) {
             (Some(compressed), frame, chunk) => self.decompress(compressed, &frame, chunk)?,
             (None, Cow::Borrowed(kv), Some(chunk)) => {
@@ -63,6 +84,24 @@ impl Decoder {
             (None, kv, _) => kv.into_owned().into(),
         };
         Some(head.with_kv(kv))
+    }
+
+    /// Returns `stored` without its encryption, or `None` if it is corrupt.
+    pub(in crate::tables) fn decrypt<'a>(
+        &self,
+        revision: Revision,
+        Stored { head, payload }: Stored<'a>,
+    ) -> Option<Stored<'a>> {
+        let payload = match head.key_slot {
+            Some(slot) => {
+                let key = self.slots.get(usize::from(slot))?.as_ref()?;
+                let position = (revision.main, revision.sub);
+                Cow::Owned(key.open(Purpose::Row, position, &head.context(), payload.into_owned())?)
+            }
+            // Without this check, a forged plaintext row would pass in an encrypted file.
+            None => self.slots.iter().any(Option::is_none).then_some(payload)?,
+        };
+        Some(Stored { head: Head { key_slot: None, ..head }, payload })
     }
 
     /// Decompresses into a buffer of the stated length, which the frame must fill exactly.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use redb::WriteTransaction;
 use zstd::zstd_safe::{CDict, DDict};
 
-use super::pack::{Method, Packed, Packer};
+use super::pack::{Frame, Method, Packed, Packer, pack_row};
 use super::training::{Choice, Dictionaries, Trainer};
-use super::{Decoder, LEVEL};
+use super::{DICTIONARIES_MAX, Decoder, Dictionary, LEVEL};
 use crate::encoding::{Encoding, Key, Purpose};
 use crate::error::Fault;
 use crate::feature_level::FeatureLevel;
@@ -17,10 +17,6 @@ use crate::tables::schema::counts::Counts;
 use crate::tables::schema::envelope::{self, FileEncoding};
 use crate::tables::schema::{dictionary, meta, row};
 use crate::tables::{Meta, NewRow, ReadTxn};
-
-/// Most dictionaries that a database is given. At this number, new rows use the existing dictionary that fits
-/// them best. A file of an earlier release can have one more.
-const DICTIONARIES_MAX: usize = 15;
 
 /// Most dictionaries of a file that is being built, so that kinds of rows which appear later can still get
 /// their own.
@@ -40,6 +36,8 @@ pub(in crate::tables) struct Encoder {
     /// The content of each dictionary of the file, so that an earlier one can become active again.
     contents: BTreeMap<u8, Vec<u8>>,
     dictionaries_max: usize,
+    /// Whether rows that are still to come may need a dictionary that no row needs so far.
+    keeps_unused: bool,
     /// The values of the dictionaries that the table lacks.
     unwritten: Vec<(u8, Vec<u8>)>,
     trainer: Trainer,
@@ -82,6 +80,7 @@ impl Encoder {
             active_dictionary: None,
             contents: BTreeMap::new(),
             dictionaries_max: NEW_FILE_DICTIONARIES_MAX,
+            keeps_unused: false,
             unwritten: Vec::new(),
             trainer: Trainer::new(false),
             packer: Packer::default(),
@@ -102,10 +101,8 @@ impl Encoder {
         decoder.slots = file.slots.iter().map(find).collect::<Result<_, _>>()?;
         let (mut active_dictionary, mut contents) = (None, BTreeMap::new());
         for &number in file.dictionaries.keys() {
-            let corrupt =
-                || Fault::damaged(newest.path(), 0, format!("dictionary {number} is missing or corrupt"));
-            let value = newest.dictionary(number)?.ok_or_else(corrupt)?;
-            let content = open_dictionary(&decoder, number, &value).ok_or_else(corrupt)?;
+            let corrupt = || newest.damaged_dictionary(number);
+            let content = newest.dictionary(&decoder, number)?.content;
             let digested = DDict::try_create(&content).ok_or_else(corrupt)?;
             decoder.dictionaries.insert(number, Arc::new(digested));
             if number == file.active_dictionary {
@@ -159,6 +156,33 @@ impl Encoder {
         packed
     }
 
+    /// As [`Encoder::pack`], for a new file that is filled from another database. A row that has a frame is
+    /// not compressed again. The frames' `dictionaries` must precede all rows, and the last becomes active.
+    pub(in crate::tables) fn pack_received(
+        &mut self,
+        dictionaries: Vec<Dictionary>,
+        rows: &[NewRow],
+        frames: Vec<Option<Frame>>,
+    ) -> Vec<Packed> {
+        assert_eq!(rows.len(), frames.len(), "each row has its place in `frames`");
+        if !self.compresses {
+            return self.pack(rows);
+        }
+        for dictionary in dictionaries {
+            self.keeps_unused = true;
+            self.add_dictionary(dictionary);
+        }
+        let plain = rows.iter().zip(&frames).filter(|(_, frame)| frame.is_none());
+        let mut packed = self.pack(&Vec::from_iter(plain.map(|(row, _)| row.clone()))).into_iter();
+        let key = self.active_key();
+        let key = Some(self.file.active_slot).zip(key.as_ref());
+        let pack = |((revision, row), frame): (&NewRow, Option<Frame>)| match frame {
+            Some(_) => pack_row(*revision, row, frame, key),
+            None => packed.next().expect("each row without a frame was packed"),
+        };
+        rows.iter().zip(frames).map(pack).collect()
+    }
+
     /// Chooses how `rows` are stored. Until they are written, only rows that were packed earlier may be
     /// written, and only one further batch may begin. Their dictionary could otherwise be deleted as unused.
     pub(in crate::tables) fn begin_packing(&mut self, rows: &[NewRow]) -> Packing {
@@ -195,7 +219,13 @@ impl Encoder {
             has_room: self.contents.len() < self.dictionaries_max,
         };
         match self.trainer.offer(rows, dictionaries) {
-            Some(Choice::New(content)) => self.add_dictionary(content),
+            Some(Choice::New(content)) => {
+                let number = (1..=u8::MAX).find(|number| !self.file.dictionaries.contains_key(number));
+                self.add_dictionary(Dictionary {
+                    number: number.expect("dictionaries are bounded"),
+                    content,
+                });
+            }
             Some(Choice::Existing(number)) => {
                 if let Some(compressing) = CDict::try_create(&self.contents[&number], LEVEL) {
                     self.file.active_dictionary = number;
@@ -206,14 +236,12 @@ impl Encoder {
         }
     }
 
-    fn add_dictionary(&mut self, mut content: Vec<u8>) {
+    fn add_dictionary(&mut self, Dictionary { number, mut content }: Dictionary) {
         let Some((compressing, decompressing)) =
             CDict::try_create(&content, LEVEL).zip(DDict::try_create(&content))
         else {
             return;
         };
-        let number = (1..=u8::MAX).find(|number| !self.file.dictionaries.contains_key(number));
-        let number = number.expect("dictionaries are bounded");
         self.contents.insert(number, content.clone());
         if let Some(key) = self.active_key() {
             key.seal(Purpose::Dictionary, (0, number.into()), &[], &mut content);
@@ -250,7 +278,7 @@ impl Encoder {
             self.trainer = Trainer::new(false);
         }
         let is_unused = |(number, rows): &(&u8, &u64)| **rows == 0 && **number != self.file.active_dictionary;
-        let unused = self.file.dictionaries.iter().filter(is_unused);
+        let unused = self.file.dictionaries.iter().filter(is_unused).filter(|_| !self.keeps_unused);
         for number in Vec::from_iter(unused.map(|(number, _)| *number)) {
             transaction.open_table(DICTIONARIES)?.remove(number)?;
             self.file.dictionaries.remove(&number);
@@ -285,13 +313,5 @@ impl Encoder {
             false => self.file.compressed_rows > 0,
         };
         differs || self.has_stale_keys()
-    }
-}
-
-fn open_dictionary(decoder: &Decoder, number: u8, value: &[u8]) -> Option<Vec<u8>> {
-    let (slot, content) = dictionary::decode(number, value)?;
-    match decoder.slots.get(usize::from(slot))? {
-        Some(key) => key.open(Purpose::Dictionary, (0, number.into()), &[], content.to_vec()),
-        None => Some(content.to_vec()),
     }
 }

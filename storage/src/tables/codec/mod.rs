@@ -23,7 +23,20 @@ mod training;
 
 pub(super) use decoder::Decoder;
 pub(super) use encoder::Encoder;
-pub(super) use pack::Packed;
+pub(super) use pack::{Frame, Packed};
 
 /// zstd's compression level. On Kubernetes objects, level 1 takes 25% less time and 18% more space.
 const LEVEL: i32 = 3;
+
+/// Most dictionaries that a database is given. At this number, new rows use the existing dictionary that fits
+/// them best. A file of an earlier release can have one more.
+const DICTIONARIES_MAX: usize = 15;
+
+/// Most bytes of a dictionary. Source: the default of the `zstd` command.
+const DICTIONARY_BYTES_MAX: usize = 110 * 1024;
+
+/// A dictionary as zstd takes it, and the number by which rows refer to it.
+pub(crate) struct Dictionary {
+    pub number: u8,
+    pub content: Vec<u8>,
+}

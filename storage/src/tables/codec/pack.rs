@@ -29,6 +29,13 @@ pub(in crate::tables) struct Packed {
     pub payload: Bytes,
 }
 
+/// The compressed record of a row that comes from another database.
+pub(in crate::tables) struct Frame {
+    /// The number of the dictionary; 0 for none.
+    pub dictionary: u8,
+    pub bytes: Bytes,
+}
+
 /// How a batch is compressed and encrypted. Each `u8` is stored in the row's header: the dictionary number,
 /// or the key slot.
 #[derive(Clone, Copy)]
@@ -94,7 +101,11 @@ impl Packer {
                 }),
                 _ => None,
             };
-            part.packed.push(pack_row(*revision, row, compressed.map(|()| &frame[..]), method));
+            let frame = compressed.map(|()| Frame {
+                dictionary: method.dictionary.map_or(0, |(number, _)| number),
+                bytes: Bytes::copy_from_slice(&frame),
+            });
+            part.packed.push(pack_row(*revision, row, frame, method.key));
         }
         self.contexts.lock().extend(context);
     }
@@ -116,27 +127,29 @@ pub(super) fn compress(
     saves_enough(plain.len(), length.ok()?).then_some(())
 }
 
-fn pack_row(revision: Revision, row: &Row, frame: Option<&[u8]>, method: Method<'_>) -> Packed {
+/// Returns the stored form of `row`. `frame` is its compressed record, and `key` comes with its slot.
+pub(super) fn pack_row(
+    revision: Revision,
+    row: &Row,
+    frame: Option<Frame>,
+    key: Option<(u8, &Arc<Key>)>,
+) -> Packed {
     let head = Head {
-        compressed: frame.map(|_| Compressed {
-            dictionary: method.dictionary.map_or(0, |(number, _)| number),
+        compressed: frame.as_ref().map(|frame| Compressed {
+            dictionary: frame.dictionary,
             plain_bytes: u32::try_from(row.kv.len()).expect("larger rows are not compressed"),
         }),
-        key_slot: method.key.map(|(slot, _)| slot),
+        key_slot: key.map(|(slot, _)| slot),
         ..Head::of(row)
     };
-    let payload = match (method.key, frame) {
-        (None, None) => row.kv.clone(),
-        (None, Some(frame)) => Bytes::copy_from_slice(frame),
-        (Some((_, key)), frame) => {
-            let content = frame.unwrap_or(&row.kv);
-            let mut sealed = Vec::with_capacity(content.len() + TAG_BYTES);
-            sealed.extend_from_slice(content);
-            key.seal(Purpose::Row, (revision.main, revision.sub), &head.context(), &mut sealed);
-            sealed.into()
-        }
+    let payload = frame.map_or_else(|| row.kv.clone(), |frame| frame.bytes);
+    let Some((_, key)) = key else {
+        return Packed { head, payload };
     };
-    Packed { head, payload }
+    let mut sealed = Vec::with_capacity(payload.len() + TAG_BYTES);
+    sealed.extend_from_slice(&payload);
+    key.seal(Purpose::Row, (revision.main, revision.sub), &head.context(), &mut sealed);
+    Packed { head, payload: sealed.into() }
 }
 
 /// Runs `work` on up to `helpers` threads, which are throttled if this one is, and waits for them. If none

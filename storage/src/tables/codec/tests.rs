@@ -13,6 +13,7 @@ use crate::disk::{Disk, EncodedDisk};
 use crate::encoding::{Encoding, KEY_BYTES, Keyring};
 use crate::error::Fault;
 use crate::revision::Revision;
+use crate::snapshot::{ImageReader, ImageWriter, Version};
 use crate::tables::engine::{DICTIONARIES, META, REVISIONS, STATE};
 use crate::tables::schema::envelope::FileEncoding;
 use crate::tables::schema::row::{self, Entry, Head};
@@ -185,9 +186,58 @@ fn new_kinds_of_rows_get_a_dictionary_which_leaves_with_its_last_row() {
         (model.rows.first_key_value().unwrap().1.clone(), model.rows.keys().copied().collect());
     model.write(&tables, 2, 5, all);
     assert_eq!(file_encoding(&tables).dictionaries, [(2, 5)].into());
-    assert_eq!(tables.newest().dictionary(1).unwrap(), None);
+    assert!(tables.newest().dictionary(&before.decoder, 1).is_err());
     assert_eq!(before.row(Revision::new(2, 0)).unwrap(), Some(first));
     model.check(&tables);
+}
+
+/// Sends `source` to a new database on `disk`. Returns that, and the bytes of the stream.
+fn transfer(source: &Tables, version: Version, disk: &FaultyDisk, encoding: Encoding) -> (Tables, usize) {
+    disk.create_directory(Path::new("/data")).unwrap();
+    let disk = EncodedDisk::over(disk.clone(), encoding);
+    let mut writer = ImageWriter::of_version(source, version).unwrap();
+    let (mut reader, mut bytes) = (ImageReader::create(disk.clone(), Path::new(DATABASE)).unwrap(), 0);
+    while let Some(frame) = writer.next_frame().unwrap() {
+        bytes += frame.len();
+        reader.feed(frame).unwrap();
+    }
+    reader.finish().unwrap();
+    (Tables::open(disk, Path::new(DATABASE), 1 << 20).unwrap(), bytes)
+}
+
+#[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
+fn a_snapshot_sends_rows_as_they_are_stored_whatever_the_settings_of_both_ends() {
+    for (compression, secrets) in
+        [(Compression::On, &[][..]), (Compression::On, &[1]), (Compression::Off, &[1])]
+    {
+        let (disk, mut model) = (FaultyDisk::new(), Model::at_level(3));
+        let source = open(&disk, compression, Keyring::new(&keys(secrets), !secrets.is_empty())).unwrap();
+        // The second dictionary's rows begin after the receiver's first write.
+        model.write(&source, 1, 1600, Vec::new());
+        assert_eq!(write_until_switch(&mut model, &source, 2), compression == Compression::On);
+        model.write(&source, 2, 50, Vec::new());
+        let sent = file_encoding(&source);
+        let plain_bytes = transfer(&source, Version::PlainRows, &FaultyDisk::new(), Encoding::default()).1;
+        for (compresses, encrypts) in [(true, false), (true, true), (false, false), (false, true)] {
+            let (disk, keys) = (FaultyDisk::new(), Keyring::new(&keys(&[2]), encrypts));
+            let (received, bytes) =
+                transfer(&source, Version::StoredRows, &disk, Encoding::new(compresses, keys));
+            model.check(&received);
+            assert_eq!(bytes < plain_bytes / 2, compression == Compression::On, "{bytes} of {plain_bytes}");
+            assert_eq!(received.size().in_use, source.size().in_use);
+            assert!(!received.encoding_state().needs_rewrite);
+            let stored = file_encoding(&received);
+            assert_eq!(stored.compressed_rows > 1500, compresses);
+            if compresses && compression == Compression::On {
+                assert!(stored.dictionaries.keys().eq(sent.dictionaries.keys()));
+                assert_eq!((stored.dictionaries[&1], stored.active_dictionary), (sent.dictionaries[&1], 2));
+            }
+            model.clone().write(&received, 3, 5, model.rows.keys().copied().collect());
+            assert_eq!(file_encoding(&received).dictionaries.len(), usize::from(compresses));
+            assert!(!(encrypts && has_secret(&disk)));
+        }
+    }
 }
 
 /// Writes rows of `kind` until the database activates another dictionary. Returns whether it has done so.
@@ -257,7 +307,7 @@ fn rows_that_are_compressed_ahead_of_their_write_keep_their_dictionaries() {
         // With this cache, each batch takes several transactions.
         let tables = Tables::create_with_cache(encoded, Path::new(DATABASE), 128 * 1024).unwrap();
         tables.compress_at_any_level();
-        let mut loader = RowLoader::new(tables);
+        let mut loader = RowLoader::new(tables).unwrap();
         for kind in [1, 2, 1] {
             for _ in 0..12 {
                 loader.append(model.write(&source, kind, 50, Vec::new()).rows).unwrap();
@@ -431,7 +481,9 @@ fn a_changed_dictionary_is_refused_at_startup() {
     let disk = FaultyDisk::new();
     let tables = open(&disk, Compression::On, Keyring::default()).unwrap();
     Model::at_level(3).write(&tables, 1, 100, Vec::new());
-    let mut value = tables.newest().dictionary(1).unwrap().unwrap();
+    let stored = redb::ReadableDatabase::begin_read(&tables.newest().engine.database).unwrap();
+    let mut value = stored.open_table(DICTIONARIES).unwrap().get(1).unwrap().unwrap().value().to_vec();
+    drop(stored);
     *value.last_mut().unwrap() ^= 1;
     let mut transaction = tables.newest().engine.database.begin_write().unwrap();
     transaction.set_quick_repair(true);

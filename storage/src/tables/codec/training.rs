@@ -12,8 +12,8 @@ use std::sync::OnceLock;
 
 use zstd::zstd_safe::{CCtx, CDict};
 
-use super::LEVEL;
 use super::pack::{compress, off_thread};
+use super::{DICTIONARY_BYTES_MAX, LEVEL};
 use crate::encoding::COMPRESSED_BYTES_MIN;
 use crate::sys::zdict;
 use crate::tables::NewRow;
@@ -23,9 +23,6 @@ const SAMPLES_BYTES: usize = if cfg!(test) { 64 * 1024 } else { 2 * 1024 * 1024 
 
 /// Most bytes that are sampled of one row.
 const SAMPLE_BYTES_MAX: usize = SAMPLES_BYTES / 64;
-
-/// Most bytes of a dictionary. Source: the default of the `zstd` command.
-const DICTIONARY_BYTES_MAX: usize = 110 * 1024;
 
 /// Bytes of samples that must compress together before a dictionary is trained. They hold several
 /// dictionaries' worth, so what is not repeated within them would not be found in one either.

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 pub(crate) use self::batches::BatchLoader;
 pub(crate) use self::rows::RowLoader;
-use super::Tables;
+use super::codec::Packed;
+use super::{LeaseCheckpoints, Tables, WriteBatch};
 use crate::error::Fault;
 use crate::sys::pass_thread::{PassThread, Pending};
 
@@ -28,8 +29,9 @@ struct Loading {
 struct Writing(Option<Pending<Result<(), Fault>>>);
 
 impl Loading {
-    fn new(tables: Tables) -> Self {
-        Self { tables: Arc::new(tables), writing: Writing(None), thread: None }
+    fn new(tables: Tables) -> Result<Self, Fault> {
+        tables.newest().engine.file.sort_writes()?;
+        Ok(Self { tables: Arc::new(tables), writing: Writing(None), thread: None })
     }
 
     /// Waits for the previous job of the thread, and hands it `job`.
@@ -48,6 +50,23 @@ impl Loading {
     fn finish(mut self) -> Result<Tables, Fault> {
         self.writing.wait()?;
         Ok(Arc::into_inner(self.tables).expect("the write has ended"))
+    }
+}
+
+impl Tables {
+    /// As [`Tables::write_with`], with the stored form of the rows of `batch`.
+    fn write_packed(
+        &self,
+        batch: &WriteBatch,
+        packed: Vec<Packed>,
+        checkpoints: &LeaseCheckpoints,
+        durable: bool,
+    ) -> Result<(), Fault> {
+        self.writer.lock().ledger.packed = Some(packed.into_iter());
+        let written = self.write_with(batch, checkpoints, durable);
+        self.writer.lock().ledger.packed = None;
+        self.start_write_back();
+        written
     }
 }
 

@@ -8,7 +8,7 @@ use super::Loading;
 use crate::error::Fault;
 use crate::sys::parallel;
 use crate::tables::codec::Packed;
-use crate::tables::{Meta, NewRow, Tables, WriteBatch};
+use crate::tables::{LeaseCheckpoints, Meta, NewRow, Tables, WriteBatch};
 
 /// Appends rows on a second thread. The database gets a default state record, which the caller replaces after
 /// [`RowLoader::finish`]. Dropping the loader waits for the write in progress.
@@ -23,8 +23,8 @@ struct PackedRows(Vec<NewRow>, Vec<Packed>);
 
 impl RowLoader {
     /// Returns a loader for `tables`, which nothing else writes.
-    pub(crate) fn new(tables: Tables) -> Self {
-        Self { loading: Loading::new(tables), packed: Arc::default() }
+    pub(crate) fn new(tables: Tables) -> Result<Self, Fault> {
+        Ok(Self { loading: Loading::new(tables)?, packed: Arc::default() })
     }
 
     /// Returns the database, which may lack the last two batches.
@@ -67,10 +67,6 @@ impl PackedRows {
     fn write_to(self, tables: &Tables) -> Result<(), Fault> {
         let Self(rows, packed) = self;
         let batch = WriteBatch { rows, ..WriteBatch::default() };
-        tables.writer.lock().ledger.packed = Some(packed.into_iter());
-        let written = tables.write(&batch, false);
-        tables.writer.lock().ledger.packed = None;
-        tables.start_write_back();
-        written
+        tables.write_packed(&batch, packed, &LeaseCheckpoints::new(), false)
     }
 }

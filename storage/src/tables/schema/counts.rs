@@ -121,7 +121,7 @@ impl Counts {
     }
 
     /// Returns the bytes that the rows take as stored, without the gaps in shared leaves.
-    pub(in crate::tables) fn stored_bytes(&self) -> u64 {
+    pub(crate) fn stored_bytes(&self) -> u64 {
         self.shared_bytes + self.own_page_bytes
     }
 

@@ -146,13 +146,6 @@ pub(in crate::tables) struct Stored<'a> {
     pub payload: Cow<'a, [u8]>,
 }
 
-impl Stored<'_> {
-    /// Returns the row, or `None` if it is compressed or encrypted.
-    fn into_plain(self) -> Option<Row> {
-        (self.head.extra_bytes() == 0).then(|| self.head.with_kv(self.payload.into_owned().into()))
-    }
-}
-
 /// What the table has of a row.
 pub(in crate::tables) enum Entry<'a> {
     Whole(Stored<'a>),
@@ -215,6 +208,11 @@ pub(crate) fn encode(revision: Revision, row: &Row, value: &mut Vec<u8>) {
     encode_front(revision, Head::of(row), &row.kv, row.kv.len(), value);
 }
 
+/// As [`encode`], for a row in any encoding.
+pub(in crate::tables) fn encode_whole(revision: Revision, stored: &Stored<'_>, value: &mut Vec<u8>) {
+    encode_front(revision, stored.head, &stored.payload, stored.payload.len(), value);
+}
+
 /// Writes the part of a row that is in the table into `value`, and returns its pieces.
 pub(in crate::tables) fn encode_entry<'r>(
     revision: Revision,
@@ -246,14 +244,6 @@ fn encode_front(revision: Revision, head: Head, payload: &[u8], in_entry: usize,
     let mut crc = crc(&revision.to_bytes(), &value[CRC_BYTES..]);
     crc.update(pieces);
     value[..CRC_BYTES].copy_from_slice(&crc.finalize().to_be_bytes());
-}
-
-/// Reads what [`encode`] wrote; `None` if it is not that.
-pub(crate) fn decode(key: &[u8; Revision::ENCODED_BYTES], value: &[u8]) -> Option<Row> {
-    match decode_entry(key, value)? {
-        Entry::Whole(stored) => stored.into_plain(),
-        Entry::InPieces(_) => None,
-    }
 }
 
 /// Reads what [`encode_entry`] wrote; `None` if it is not that.
@@ -381,6 +371,19 @@ fn crc(key: &[u8], rest: &[u8]) -> Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Stored<'_> {
+        fn into_plain(self) -> Option<Row> {
+            (self.head.extra_bytes() == 0).then(|| self.head.with_kv(self.payload.into_owned().into()))
+        }
+    }
+
+    fn decode(key: &[u8; Revision::ENCODED_BYTES], value: &[u8]) -> Option<Row> {
+        match decode_entry(key, value)? {
+            Entry::Whole(stored) => stored.into_plain(),
+            Entry::InPieces(_) => None,
+        }
+    }
 
     #[test]
     fn rows_come_back_as_written_and_only_under_their_revision() {

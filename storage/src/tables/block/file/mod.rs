@@ -33,8 +33,8 @@ mod scattered;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -49,6 +49,7 @@ use super::layout::{
 };
 use super::run::BlockRun;
 use super::set::BlockSet;
+use super::sorter::BlockSorter;
 use super::warming::{Warming, WarmingThread};
 use crate::disk::DiskFile;
 use crate::error::{Fault, RESCUE};
@@ -98,6 +99,8 @@ pub(in crate::tables) struct BlockFile {
     length: AtomicU64,
     checksums: Checksums,
     run: BlockRun,
+    /// Takes the writes in place of `run` after [`BlockFile::sort_writes`].
+    sorter: OnceLock<Mutex<BlockSorter>>,
     warming: Arc<Warming>,
     /// Every write marks its blocks here before it touches the file, and a hole is checked and punched with
     /// this lock held. Taken before the locks of `run` and `failure`.
@@ -206,6 +209,7 @@ impl BlockFile {
             length: AtomicU64::new(length),
             checksums: Checksums::default(),
             run: BlockRun::default(),
+            sorter: OnceLock::new(),
             warming: Warming::new(),
             space: Mutex::default(),
             failure: Mutex::new(None),
@@ -219,6 +223,14 @@ impl BlockFile {
     /// grows, which adds up on a slow disk.
     pub(in crate::tables) fn make_disposable(&self) {
         self.is_disposable.store(true, Ordering::Relaxed);
+    }
+
+    /// Collects all further writes into large ones, for a file that is being loaded. Every read then waits
+    /// for a write in progress, so no client may read it.
+    pub(in crate::tables) fn sort_writes(&self) -> Result<(), Fault> {
+        self.settle().map_err(|error| self.fault(error))?;
+        self.sorter.get_or_init(Mutex::default);
+        Ok(())
     }
 
     /// Makes up for the fsyncs that [`BlockFile::make_disposable`] has omitted, and omits no more.
@@ -338,7 +350,11 @@ impl BlockFile {
     fn read_run(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
         throttle::yield_if_due();
         let all = first..first + (out.len() / BLOCK_BYTES) as u64;
-        self.run.settle(&*self.file, &all).map_err(|error| self.failed("write", error))?;
+        let settled = match self.sorter.get() {
+            Some(sorter) => sorter.lock().settle(&*self.file, all),
+            None => self.run.settle(&*self.file, &all),
+        };
+        settled.map_err(|error| self.failed("write", error))?;
         for (number, run) in runs(first, out.len()) {
             self.file
                 .read_exact_at(&mut out[run], block_offset(number))
@@ -459,7 +475,11 @@ impl BlockFile {
         for (number, run) in runs(first, data.len()) {
             let content = &data[run];
             let group = self.group(number)?;
-            self.run.write(&*self.file, number, content).map_err(|error| self.failed("write", error))?;
+            let written = match self.sorter.get() {
+                Some(sorter) => sorter.lock().write(&*self.file, number, content),
+                None => self.run.write(&*self.file, number, content),
+            };
+            written.map_err(|error| self.failed("write", error))?;
             for (number, block) in (number..).zip(content.as_chunks::<BLOCK_BYTES>().0) {
                 group.set(place_in_group(number), block_crc(number, block));
             }
@@ -468,9 +488,13 @@ impl BlockFile {
         Ok(())
     }
 
-    /// Writes the blocks that are buffered in `run` to the file.
+    /// Writes all buffered blocks to the file.
     fn settle(&self) -> io::Result<()> {
-        self.run.settle_all(&*self.file).map_err(|error| self.failed("write", error))
+        let settled = match self.sorter.get() {
+            Some(sorter) => sorter.lock().settle(&*self.file, 0..u64::MAX),
+            None => self.run.settle_all(&*self.file),
+        };
+        settled.map_err(|error| self.failed("write", error))
     }
 
     /// Returns the checksums of the group that has block `number`, and reads them if they are not cached.

@@ -99,7 +99,8 @@ impl BlockFile {
     /// counts as a miss, which leaves it to an ordinary read.
     fn read_run_if_cached(&self, first: u64, out: &mut [u8]) -> bool {
         throttle::yield_if_due();
-        !self.run.holds_any(&(first..first + (out.len() / BLOCK_BYTES) as u64))
+        self.sorter.get().is_none()
+            && !self.run.holds_any(&(first..first + (out.len() / BLOCK_BYTES) as u64))
             && runs(first, out.len()).all(|(number, run)| {
                 matches!(self.file.read_cached_at(&mut out[run], block_offset(number)), Ok(true))
             })
