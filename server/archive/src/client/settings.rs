@@ -1,6 +1,8 @@
 //! Reads and checks the variables that configure a bucket's client. No error quotes a value, because it may
 //! be a secret.
 
+use std::time::Duration;
+
 use object_store::{ClientConfigKey, ClientOptions};
 
 /// The longest value of a variable, in bytes. The library panics over a URL of 64 KiB, and escaping can
@@ -68,6 +70,24 @@ pub(crate) fn is_true(value: &str) -> bool {
     ["1", "true", "on", "yes", "y"].contains(&&*value.to_ascii_lowercase())
 }
 
+/// Parses a duration as the library does, whose parser is private: a sum of terms such as `1.5 min`, in any
+/// order. jiff knows the units, but takes them only in descending order, and `M` for months not at all.
+pub(super) fn duration_of(text: &str) -> Option<Duration> {
+    let text: String = text.split_whitespace().collect();
+    let (mut rest, mut seconds) = (text.as_str(), 0.0);
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|sign: char| !sign.is_ascii_digit() && sign != '.')?);
+        let (unit, tail) = tail.split_at(tail.find(|sign: char| !sign.is_alphabetic()).unwrap_or(tail.len()));
+        let unit: jiff::Span = format!("1{}", if unit == "M" { "month" } else { unit }).parse().ok()?;
+        let length = unit.to_duration(jiff::civil::Date::ZERO).ok()?;
+        seconds += number.parse::<f64>().ok()? * length.as_secs_f64();
+        if tail.is_empty() {
+            return Duration::try_from_secs_f64(seconds).ok();
+        }
+        rest = tail;
+    }
+}
+
 /// The scheme of an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scheme {
@@ -95,5 +115,32 @@ pub(crate) fn scheme_of(endpoint: &str) -> Option<Scheme> {
         "http" => Some(Scheme::Http),
         "https" => Some(Scheme::Https),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_has_the_units_and_the_liberties_of_the_library() {
+        for (text, millis) in [
+            ("30s", 30_000),
+            ("  10 seconds\n", 10_000),
+            ("2min", 120_000),
+            ("1.5h 30m", 7_200_000),
+            ("1s1hr1s", 3_602_000),
+            ("0.5d", 43_200_000),
+            ("1wk", 604_800_000),
+            ("500msec 250000µs 250000000nanos", 1000),
+        ] {
+            assert_eq!(duration_of(text).map(|time| time.as_millis()), Some(millis), "{text}");
+        }
+        for text in ["1M", "2months", "100000000y"] {
+            assert!(duration_of(text) > duration_of("4w"), "{text}");
+        }
+        for text in ["", "30", "s", "-5s", "1h-5s", "5s ago", "1s2", "1.2.3s", "1e3s", "PT5S", "1:00:00"] {
+            assert_eq!(duration_of(text), None, "{text}");
+        }
     }
 }

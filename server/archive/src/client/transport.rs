@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::metadata::{MetadataServices, is_updating};
-use super::settings::is_true;
+use super::settings::{duration_of, is_true};
 
 /// What of a request is handed to the connection at a time, in bytes.
 const SLICE_BYTES: usize = 16 * 1024;
@@ -113,7 +113,7 @@ impl Transport {
         let text = |key| options.get_config_value(&key);
         let is_set = |key| text(key).is_some_and(|value| is_true(&value));
         let time = |key: ClientConfigKey| {
-            let time = humantime::parse_duration(&text(key).unwrap_or_default()).ok();
+            let time = duration_of(&text(key).unwrap_or_default());
             let time = time.filter(|time| !time.is_zero()).map(|time| time.min(TIME_LIMIT_MAX));
             time.ok_or_else(|| {
                 format!("{prefix}{} must be a duration such as 30s", key.as_ref().to_uppercase())
