@@ -109,7 +109,7 @@ impl Catalog {
         while let Some((name, bytes)) = listing.try_next().await? {
             match File::parse(&name, bytes) {
                 Some(file) => files.push(file),
-                None if name == name::PROBE => {}
+                None if name.starts_with(name::PROBE) => {}
                 None if let Some(file) = IdFile::parse(&name) => id_files.push(file),
                 None => {
                     unknown.0 += 1;

@@ -14,21 +14,49 @@
 use std::io;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
+use kelson_raft::runtime::executor::Executor;
 
 use super::bucket::Bucket;
+use super::deletion::is_lock;
 use super::name::{File, PROBE};
-use super::object_bucket::ObjectBucket;
 
-/// Lists `bucket`, and writes a small file into it.
-pub async fn list_and_write(bucket: &ObjectBucket) -> io::Result<()> {
-    let failed = |action| move |error| io::Error::other(format!("cannot {action}: {error}"));
+/// The content of the files that [`try_requests`] writes.
+const PROBE_CONTENT: Bytes =
+    Bytes::from_static(b"Written by `kelson archive check`. It is safe to delete.\n");
+
+/// Tries each kind of request that members and restores send. It fails if a member could not archive, and
+/// returns a warning for each other request that has failed.
+pub async fn try_requests(bucket: &dyn Bucket) -> io::Result<Vec<String>> {
     bucket.list("").try_next().await.map_err(failed("list it"))?;
-    let content = Bytes::from_static(b"Written by `kelson archive check`. It is safe to delete.\n");
-    bucket.put(PROBE, content).await.map_err(failed("write into it"))?;
+    // The names are new, because several hosts check at once, and an immutable file cannot be replaced.
+    let whole = format!("{PROBE}-{:016x}", Executor::default().random());
+    let in_parts = format!("{whole}-parts");
+    bucket.put(&whole, PROBE_CONTENT).await.map_err(failed("write into it"))?;
+    let warning = write_in_parts_and_read(bucket, &in_parts).await;
     // A bucket with immutable files refuses the deletion, and still works as an archive.
-    let _ = bucket.delete(vec![PROBE.to_owned()]).await;
-    Ok(())
+    let refusal = bucket.delete(vec![whole, in_parts]).await.err().map(|error| error.to_string());
+    let refusal = refusal
+        .filter(|error| !is_lock(error))
+        .map(|error| format!("cannot delete from it, so the archive will grow without bound: {error}"));
+    Ok(warning?.into_iter().chain(refusal).collect())
+}
+
+/// Returns a warning if the file `name` cannot be read back. Members never read a file.
+async fn write_in_parts_and_read(bucket: &dyn Bucket, name: &str) -> io::Result<Option<String>> {
+    let written = bucket.put_parts(name, stream::iter([Ok(PROBE_CONTENT)]).boxed()).await;
+    written.map_err(failed("write into it with a multipart upload, which each base needs"))?;
+    match bucket.get(name, 0..PROBE_CONTENT.len() as u64).await {
+        Ok(content) if content == PROBE_CONTENT => Ok(None),
+        Ok(_) => Err(io::Error::other("a file that was written into it came back with other content")),
+        Err(error) => Ok(Some(format!(
+            "cannot read from it, so members can archive with these credentials, but a restore needs others: {error}"
+        ))),
+    }
+}
+
+fn failed(action: &str) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::other(format!("cannot {action}: {error}"))
 }
 
 /// Whether `bucket` has a file of an archive that is not encrypted.

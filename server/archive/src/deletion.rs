@@ -35,7 +35,7 @@ pub(super) struct Refused {
     pub has_given_up: bool,
 }
 
-/// Whether the text of a failed deletion says that the file is immutable.
+/// Whether the text of a failed deletion or upload says that the file is immutable.
 pub fn is_lock(error: &str) -> bool {
     let error = error.to_lowercase();
     LOCK_WORDS.iter().any(|words| error.contains(words))

@@ -22,7 +22,8 @@ const TAIL_SUFFIX: &str = ".v1.tail.zst";
 const BASE_SUFFIX: &str = ".v1.db.zst";
 const ENCRYPTED_SUFFIX: &str = ".age";
 
-/// The file that `kelson archive check` writes. It stays in a bucket that refuses its deletion.
+/// What the names of the files begin with that `kelson archive check` writes. They stay in a bucket that
+/// refuses their deletion.
 pub(super) const PROBE: &str = "kelson-check";
 
 /// What the name of an [`IdFile`] begins with, inside its timeline's directory.

@@ -83,7 +83,8 @@ impl Archiver {
         });
         let last_part = async { producer.await?.map_err(|error| self.export_failed(error)) };
         let parts = stream::poll_fn(move |context| full_parts.poll_recv(context));
-        self.bucket.put_parts(&name, parts.map(Ok).chain(stream::once(last_part)).boxed()).await?;
+        let parts = parts.map(Ok).chain(stream::once(last_part)).boxed();
+        self.accept_immutable(&name, self.bucket.put_parts(&name, parts).await).await?;
         Ok(base)
     }
 

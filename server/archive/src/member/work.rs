@@ -117,7 +117,7 @@ impl Archiver {
         for name in missing.iter().map(IdFile::name) {
             let content =
                 Bytes::from_static(b"The name of this file has the id of this timeline's cluster.\n");
-            if let Err(error) = self.bucket.put(&name, content).await {
+            if let Err(error) = self.put(&name, content).await {
                 tracing::warn!(name, %error, "cannot record the cluster id in the archive");
             }
         }
@@ -144,7 +144,25 @@ impl Archiver {
             Body::Records(records) => self.pack(span, records).await?,
             Body::File(file) => file,
         };
-        self.bucket.put(&name, file).await
+        self.put(&name, file).await
+    }
+
+    /// Writes a file, unless the archive has it already.
+    pub(super) async fn put_new(&self, name: &str, content: Bytes) -> io::Result<()> {
+        if self.bucket.exists(name).await? { Ok(()) } else { self.put(name, content).await }
+    }
+
+    async fn put(&self, name: &str, content: Bytes) -> io::Result<()> {
+        self.accept_immutable(name, self.bucket.put(name, content).await).await
+    }
+
+    /// Returns the result of the upload of `name`. It counts as a success if another member was faster, and
+    /// the bucket lets no file be replaced.
+    pub(super) async fn accept_immutable(&self, name: &str, written: io::Result<()>) -> io::Result<()> {
+        match written {
+            Err(error) if deletion::is_lock(&error.to_string()) && self.bucket.exists(name).await? => Ok(()),
+            written => written,
+        }
     }
 
     /// Uploads the open segment as far as it has come. The same tail from several members has one name.
@@ -161,7 +179,7 @@ impl Archiver {
         let name = content.name(recipients.encrypts());
         let file = spawn_blocking(move || envelope::pack(&tail.chunks, &content.label(), &recipients, false))
             .await??;
-        self.bucket.put(&name, file).await?;
+        self.put_new(&name, file).await?;
         tracing::info!(
             revision = tail.span.to.revision,
             "archived the last changes, because this member has no leader"
