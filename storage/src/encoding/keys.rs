@@ -40,10 +40,11 @@ pub(crate) enum Purpose {
     Dictionary,
     LogEntry,
     IndexFrame,
+    Segment,
 }
 
 /// The HKDF `info` of each [`Purpose`], in the same order.
-const LABELS: [&str; 5] = ["row", "state", "dictionary", "log entry", "index frame"];
+const LABELS: [&str; 6] = ["row", "state", "dictionary", "log entry", "index frame", "archive segment"];
 
 /// One key, ready for each [`Purpose`].
 pub(crate) struct Key {
@@ -134,6 +135,22 @@ impl Keyring {
 
     pub(crate) fn active(&self) -> Option<&Arc<Key>> {
         if self.encrypts { self.keys.first() } else { None }
+    }
+
+    /// Encrypts the `file` of the archive that has `name` and begins at the log index `index`, for the
+    /// member's own disk. The result begins with the key's id. It is `None` if new data is not encrypted.
+    pub fn seal_segment(&self, name: &str, index: u64, file: &[u8]) -> Option<Vec<u8>> {
+        let key = self.active()?;
+        let mut message = file.to_vec();
+        key.seal(Purpose::Segment, (index, 0), name.as_bytes(), &mut message);
+        Some([&key.id.0.to_be_bytes()[..], &message].concat())
+    }
+
+    /// Reverses [`Keyring::seal_segment`]; `None` if the key is missing, or `sealed` was changed.
+    pub fn open_segment(&self, name: &str, index: u64, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (id, message) = sealed.split_first_chunk()?;
+        let key = self.keys.iter().find(|key| key.id.0 == u64::from_be_bytes(*id))?;
+        key.open(Purpose::Segment, (index, 0), name.as_bytes(), message.to_vec())
     }
 
     /// Returns the key `id`, which the file at `path` needs.

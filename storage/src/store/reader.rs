@@ -308,6 +308,11 @@ impl StoreReader {
         self.shared.disk.encoding().compresses
     }
 
+    /// Returns the member's keys of encryption at rest.
+    pub fn keyring(&self) -> crate::encoding::Keyring {
+        self.shared.disk.encoding().keys
+    }
+
     /// Bytes of records that the database does not hold yet. They cannot be evicted, so the applying task
     /// should wait while this exceeds [`UNWRITTEN_BYTES_MAX`](crate::limits::UNWRITTEN_BYTES_MAX).
     pub fn unwritten_bytes(&self) -> usize {
