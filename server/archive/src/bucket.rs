@@ -14,6 +14,15 @@ pub trait Bucket: Send + Sync + 'static {
     /// all files.
     fn list<'a>(&'a self, directory: &'a str) -> BoxStream<'a, io::Result<(String, u64)>>;
 
+    /// Like [`Bucket::list`], but the store may leave out the names that sort before `offset`.
+    fn list_after<'a>(
+        &'a self,
+        directory: &'a str,
+        _offset: &str,
+    ) -> BoxStream<'a, io::Result<(String, u64)>> {
+        self.list(directory)
+    }
+
     /// Whether the file exists.
     fn exists<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<bool>>;
 

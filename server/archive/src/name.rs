@@ -107,6 +107,22 @@ impl Content {
         }
     }
 
+    /// Returns the entries of a segment or a tail; `None` for a base.
+    pub(crate) fn span(&self) -> Option<Span> {
+        match *self {
+            Self::Base(_) => None,
+            Self::Segment(span) | Self::Tail(span) => Some(span),
+        }
+    }
+
+    /// Returns the log index after which the file begins.
+    pub(crate) fn first_index(&self) -> u64 {
+        match self {
+            Self::Base(base) => base.at.index,
+            Self::Segment(span) | Self::Tail(span) => span.from.index,
+        }
+    }
+
     /// Returns the highest revision that the file holds.
     pub fn revision(&self) -> u64 {
         match self {

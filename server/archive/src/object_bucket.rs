@@ -98,20 +98,6 @@ impl ObjectBucket {
         Ok(timelines.into_iter().collect())
     }
 
-    /// Like [`Bucket::list`], but the store may leave out the names that sort before `offset`.
-    pub(super) fn list_after<'a>(
-        &'a self,
-        directory: &'a str,
-        offset: &str,
-    ) -> BoxStream<'a, io::Result<(String, u64)>> {
-        match self.directory {
-            Some(_) => self.list(directory),
-            None => {
-                self.entries(self.store.list_with_offset(Some(&self.path(directory)), &self.path(offset)))
-            }
-        }
-    }
-
     /// Returns the name and size of each file in a `listing` of the library.
     fn entries(
         &self,
@@ -196,6 +182,19 @@ impl Bucket for ObjectBucket {
             return directory::list(root.clone(), directory.to_owned());
         }
         self.entries(self.store.list(Some(&self.path(directory))))
+    }
+
+    fn list_after<'a>(
+        &'a self,
+        directory: &'a str,
+        offset: &str,
+    ) -> BoxStream<'a, io::Result<(String, u64)>> {
+        match self.directory {
+            Some(_) => self.list(directory),
+            None => {
+                self.entries(self.store.list_with_offset(Some(&self.path(directory)), &self.path(offset)))
+            }
+        }
     }
 
     fn exists<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<bool>> {

@@ -41,7 +41,8 @@ pub async fn archive_with_file(
     faults: mpsc::UnboundedSender<Fault>,
 ) {
     let saved = file.lock().clone();
-    let memory = Memory { url: String::new(), saved, save: Arc::new(move |bytes| *file.lock() = bytes) };
+    let save = Arc::new(move |bytes| *file.lock() = bytes);
+    let memory = Memory { url: String::new(), saved, save, unarchived: None };
     let options = Options { second, queue_bytes, ..Options::new(retention, Recipients::default()) };
     let archiver = Archiver::new((node, executor), bucket, options, memory, Arc::default(), faults);
     archiver.run(std::future::pending()).await;

@@ -2,15 +2,22 @@
 //! absent archive delays no write, compaction or purge.
 //!
 //! Every member builds the same segments under the same names. `machine/` decides what to do with them, and
-//! this file's loop runs its actions, which `work.rs` and `base.rs` implement. `thread.rs` gives all that a
-//! thread of its own.
+//! this file's loop runs its actions, which `work.rs`, `lister.rs` and `base.rs` implement. `thread.rs` gives
+//! all that a thread of its own. What a stop cannot upload, `delivery.rs` passes to the next process through
+//! the files of `unarchived.rs`.
 
 mod base;
+mod delivery;
+mod lister;
 mod machine;
 mod metrics;
+#[cfg(test)]
+mod tests;
 mod thread;
+mod unarchived;
 mod work;
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,9 +36,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use self::machine::{Action, Ending, Machine, Open, Outcome, Proofs, Report, Rules, View};
+use self::lister::Lister;
+pub use self::machine::SHORT_RETENTION;
+use self::machine::{Action, Body, Ending, Machine, Open, Outcome, Proofs, Report, Rules, View};
 pub use self::metrics::{ArchiveMetrics, Task};
 pub use self::thread::ArchiveThread;
+use self::unarchived::Unarchived;
 pub use self::work::is_sole_voter;
 use super::bucket::Bucket;
 use super::name::{self, Content, IdFile};
@@ -78,14 +88,16 @@ impl Options {
     }
 }
 
-/// The few bytes that an archiver leaves for the member's next process.
-pub struct Memory {
+/// What an archiver leaves for the member's next process.
+pub(crate) struct Memory {
     /// The archive that this process uses.
     pub url: String,
     /// What the last process has left.
     pub saved: Vec<u8>,
     /// Replaces that. It may block.
     pub save: Arc<dyn Fn(Vec<u8>) + Send + Sync>,
+    /// Takes the segments that a stop cannot upload. A simulation, whose members only crash, has none.
+    pub unarchived: Option<Unarchived>,
 }
 
 /// What the archiver's work needs.
@@ -97,6 +109,10 @@ pub(crate) struct Archiver {
     rules: Rules,
     recipients: Recipients,
     memory: Memory,
+    lister: Lister,
+    /// The timeline, the index and the hash of both ends of each segment that earlier processes have kept.
+    /// They prove that an archive which a peer is still filling is this history's.
+    kept_boundaries: parking_lot::Mutex<BTreeSet<(u64, (u64, u64))>>,
     metrics: Arc<ArchiveMetrics>,
     /// Receives the corruption of the member's own database.
     faults: mpsc::UnboundedSender<Fault>,
@@ -129,13 +145,14 @@ enum Slot {
     Pack,
     Upload,
     Tail,
+    Deliver,
     Remember,
     Upkeep,
 }
 
 /// The work that runs, by [`Slot`].
 #[derive(Default)]
-struct Running<'a>([Option<BoxFuture<'a, Outcome>>; 6]);
+struct Running<'a>([Option<BoxFuture<'a, Outcome>>; 7]);
 
 impl Running<'_> {
     /// Waits until some work has ended.
@@ -179,6 +196,8 @@ impl Archiver {
             is_behind: AtomicBool::new(false),
             has_base_failed: AtomicBool::new(false),
             newest_file: tokio::sync::Mutex::default(),
+            lister: Lister::default(),
+            kept_boundaries: parking_lot::Mutex::default(),
             node,
             executor,
             bucket,
@@ -192,13 +211,17 @@ impl Archiver {
     pub(crate) async fn run(&self, stop: impl Future<Output = ()>) {
         let proofs = Proofs::new(&self.memory.url, &self.memory.saved);
         let mut machine = Machine::new(self.rules, proofs, Instant::now());
+        if let Some(timelines) = self.find_kept().await {
+            machine.resume(Instant::now(), timelines);
+        }
         let (mut stop, mut running) = (pin!(stop.fuse()), Running::default());
         let (mut bytes_sent, mut warned) = (0, None);
         loop {
             if machine.takes_segments() {
-                for segment in self.node.reader().feed().take() {
-                    machine.collect(Instant::now(), segment.span, segment.chunks);
-                }
+                self.collect(&mut machine);
+            }
+            if machine.is_settled() {
+                self.lister.forget();
             }
             let view = self.view();
             if std::mem::replace(&mut bytes_sent, self.bucket.bytes_sent()) != bytes_sent {
@@ -209,14 +232,10 @@ impl Archiver {
                 self.start(action, &mut running, &mut warned);
             }
             self.metrics.queue_bytes.store(machine.queue_bytes() as u64, Ordering::Relaxed);
-            match machine.ending(&view) {
-                None => {}
-                Some(Ending::Archived) => return,
-                Some(Ending::Incomplete) => {
-                    return warn!(
-                        "stopping with changes that are not in the archive; other members may have them"
-                    );
-                }
+            if let Some(ending) = machine.ending(&view)
+                && self.end(&mut machine, ending).await
+            {
+                return;
             }
             tokio::select! {
                 biased;
@@ -225,6 +244,44 @@ impl Archiver {
                 () = sleep(self.rules.tick()) => {}
             }
         }
+    }
+
+    fn collect(&self, machine: &mut Machine) {
+        for segment in self.node.reader().feed().take() {
+            machine.collect(Instant::now(), segment.span, segment.chunks);
+        }
+    }
+
+    /// Keeps on disk what a shutdown leaves unarchived. Returns `false` if that fails, and the bucket gets
+    /// more time.
+    async fn end(&self, machine: &mut Machine, ending: Ending) -> bool {
+        const INCOMPLETE: &str = "stopping with changes that are not in the archive";
+        if ending == Ending::Archived && !machine.owes_tail() {
+            return true;
+        }
+        self.collect(machine);
+        let mut rest: Vec<_> = machine.queued().map(|(span, body)| (Content::Segment(span), body)).collect();
+        let tail = self.node.reader().feed().tail();
+        rest.extend(tail.map(|tail| (Content::Tail(tail.span), Body::Records(tail.chunks))));
+        let segments = rest.len();
+        if segments == 0 {
+            warn!("{INCOMPLETE}; other members may have them");
+            return true;
+        }
+        match self.keep(rest).await {
+            Ok(kept) if kept == segments => {
+                warn!(segments, "{INCOMPLETE}; kept them on disk for the next start")
+            }
+            Ok(kept) => warn!(
+                segments,
+                kept, "{INCOMPLETE}; only the oldest fit on disk, and other members may have the rest"
+            ),
+            Err(_) if machine.prolong_stop() => return false,
+            Err(error) => {
+                warn!(segments, %error, "{INCOMPLETE}; cannot keep them on disk, but other members may have them")
+            }
+        }
+        true
     }
 
     fn view(&self) -> View {
@@ -273,6 +330,9 @@ impl Archiver {
                 let uploading = self.upload_tail().map(work::text);
                 (Slot::Tail, uploading.map(Outcome::TailUploaded).boxed())
             }
+            Action::Deliver { own } => {
+                (Slot::Deliver, self.deliver(own).map(work::text).map(Outcome::Delivered).boxed())
+            }
             Action::Remember(bytes) => (Slot::Remember, self.remember(bytes).boxed()),
         };
         let replaced = running.0[slot as usize].replace(work);
@@ -302,6 +362,13 @@ impl Archiver {
             Report::Overflow { bytes } => warn!(
                 bytes,
                 "the archive's queue is full; the archive has a gap unless another member uploads these changes"
+            ),
+            Report::Expiring { retention, times } => warn!(
+                retention = kelson_shared::status::units::seconds(retention.as_secs()),
+                from = time::format(times.start),
+                to = time::format(times.end),
+                "--archive-retention will delete this part of the archive's history; to keep it, restart with a longer \
+                 one now"
             ),
             Report::Base { base, took, gap } => {
                 if let Some(from) = gap {

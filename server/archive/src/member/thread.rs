@@ -16,6 +16,7 @@ use kelson_storage::error::Fault;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::unarchived::Unarchived;
 use super::{ArchiveMetrics, Archiver, Memory, Options, Task};
 use crate::client::User;
 use crate::object_bucket::ObjectBucket;
@@ -54,6 +55,7 @@ impl ArchiveThread {
         let (ending, ended) = oneshot::channel::<()>();
         metrics.begin();
         let memory_file = data_dir.join(MEMORY_FILE);
+        let unarchived = Unarchived::new(data_dir, node.reader().keyring());
         let archive = async move {
             let bucket = loop {
                 match ObjectBucket::open(&location, User::Member, spared.clone()) {
@@ -68,7 +70,7 @@ impl ArchiveThread {
             if let Some(remark) = bucket.ignored_credentials() {
                 tracing::warn!(remark, "some of the archive's credentials have no effect");
             }
-            let memory = memory_in(memory_file, &location);
+            let memory = memory_in(memory_file, &location, unarchived);
             let archiver =
                 Archiver::new((node, Executor::default()), bucket, options, memory, metrics, faults);
             archiver.run(stopped.cancelled()).await;
@@ -87,7 +89,7 @@ impl ArchiveThread {
         Ok(Self { stop, _abort: abort.drop_guard(), ended })
     }
 
-    /// Uploads the last changes and stops, at the latest after 10 s without progress.
+    /// Uploads the last changes and stops. If the bucket is down, it keeps them on disk instead.
     pub async fn finish(self) {
         self.stop.cancel();
         // The sender is dropped, and never sends.
@@ -97,7 +99,7 @@ impl ArchiveThread {
 
 /// Returns the memory in `file`. It is not synced, so that it costs the WAL's disk nothing: its loss can only
 /// cost a new timeline.
-fn memory_in(file: PathBuf, location: &Location) -> Memory {
+fn memory_in(file: PathBuf, location: &Location, unarchived: Unarchived) -> Memory {
     let saved = fs::read(&file).unwrap_or_default();
     let write = move |bytes: &[u8]| {
         let staged = file.with_extension("tmp");
@@ -115,5 +117,5 @@ fn memory_in(file: PathBuf, location: &Location) -> Memory {
             tracing::warn!(%error, file = MEMORY_FILE, "cannot record where the archive ends; a crash can begin a new timeline");
         }
     };
-    Memory { url: location.to_string(), saved, save: Arc::new(save) }
+    Memory { url: location.to_string(), saved, save: Arc::new(save), unarchived: Some(unarchived) }
 }

@@ -8,14 +8,19 @@ use bytes::Bytes;
 use kelson_raft::node::Node;
 use kelson_shared::base::blocking::spawn_blocking;
 use kelson_shared::base::envelope;
-use kelson_storage::archive::Span;
+use kelson_storage::archive::{Boundary, Span};
 use kelson_storage::command::{Command, TimelineChange};
 
 use super::Archiver;
-use super::machine::{Body, Findings, Outcome, Upkeep};
-use crate::catalog::{Catalog, Listing};
+use super::lister::Listed;
+use super::machine::{Body, Findings, Outcome, SURVEY_SECONDS, Upkeep};
+use crate::catalog::Listing;
 use crate::name::{Content, File, IdFile};
 use crate::{check, deletion, name};
+
+/// Why a member without a recipient writes nothing into a timeline whose files are encrypted.
+pub(super) const PLAINTEXT_REFUSAL: &str = "other members encrypt the archive, and this one would write \
+    plaintext. Give it their --archive-recipient, or give --allow-plaintext-backups to stop encrypting";
 
 /// Converts an error to its text.
 pub(super) fn text<T>(result: io::Result<T>) -> Result<T, String> {
@@ -55,31 +60,30 @@ impl Archiver {
     }
 
     /// Whether this member writes plaintext without being asked to.
-    fn may_leak(&self) -> bool {
+    pub(super) fn may_leak(&self) -> bool {
         !self.recipients.encrypts() && !self.allows_plaintext
     }
 
     fn refuse_listed_encryption(&self, timeline: u64) -> io::Result<()> {
         match self.may_leak() && *self.listed_encryption.lock() == Some((timeline, true)) {
-            true => Err(io::Error::other(
-                "other members encrypt the archive, and this one would write plaintext. Give it their \
-                 --archive-recipient, or give --allow-plaintext-backups to stop encrypting",
-            )),
+            true => Err(io::Error::other(PLAINTEXT_REFUSAL)),
             false => Ok(()),
         }
     }
 
     /// Lists the files of `timeline`, and remembers whether they are encrypted and which id files are
     /// missing.
-    async fn files(&self, timeline: u64) -> io::Result<Listing> {
-        let mut catalog = Catalog::list(&*self.bucket, Some(timeline)).await?;
-        let wanted = self.cluster_ids.iter().map(|&cluster_id| IdFile { timeline, cluster_id });
-        *self.missing_id_files.lock() = wanted.filter(|file| !catalog.id_files.contains(file)).collect();
-        let listing = catalog.timelines.pop().unwrap_or_default();
+    async fn files(&self, timeline: u64) -> io::Result<Listed> {
+        let listed = self.lister.list(&*self.bucket, timeline, self.rules.seconds(SURVEY_SECONDS)).await?;
+        if let Some(id_files) = &listed.id_files {
+            let wanted = self.cluster_ids.iter().map(|&cluster_id| IdFile { timeline, cluster_id });
+            *self.missing_id_files.lock() = wanted.filter(|file| !id_files.contains(file)).collect();
+        }
+        let listing = &listed.listing;
         let has_files = listing.files().next().is_some();
         *self.listed_encryption.lock() =
             has_files.then(|| (timeline, listing.files().all(|file| file.is_encrypted)));
-        Ok(listing)
+        Ok(listed)
     }
 
     /// Compresses and encrypts a segment. The upload needs that, and so does the queue when it must save
@@ -224,13 +228,16 @@ impl Archiver {
             }
             self.needs_precedent.store(false, Ordering::Relaxed);
         }
-        let listing = self.files(timeline).await?;
+        let Listed { listing, age, .. } = self.files(timeline).await?;
         self.refuse_listed_encryption(timeline)?;
         // A listed segment was committed before the listing. After this read barrier, the member has
         // therefore applied it, unless it stems from another history.
         let is_fresh = self.node.read_index().await.is_ok();
         let store = self.node.reader();
-        let compare = |end| Some((end, store.feed().has_passed(timeline, &end)?));
+        let compare = |end: Boundary| {
+            let is_kept = || self.kept_boundaries.lock().contains(&(timeline, end.state())).then_some(true);
+            Some((end, store.feed().has_passed(timeline, &end).or_else(is_kept)?))
+        };
         let passed = listing.ends().filter_map(compare).collect();
         let is_current = store.timeline().is_some_and(|current| current.id == timeline);
         if is_fresh && is_current {
@@ -244,6 +251,7 @@ impl Archiver {
             peers_retention: peers.map(|peer| peer.archive_retention).max().unwrap_or_default(),
             data_bytes: store.projected_in_use(),
             listing,
+            age,
         }))
     }
 

@@ -2,6 +2,8 @@
 //! commands, the files and the flags.
 
 mod bucket;
+#[cfg(test)]
+mod check;
 mod clouds;
 mod commands;
 mod credentials;
@@ -11,6 +13,7 @@ mod init;
 mod isolation;
 mod manual;
 mod member;
+mod outages;
 mod put_back;
 mod reading;
 mod reverted;

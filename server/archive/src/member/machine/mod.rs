@@ -9,12 +9,16 @@
 //! | `survey.rs` | whether the timeline's files are this history's, when a base is due, and what is deleted |
 //! | `tail.rs` | when a member without a leader uploads its open segment |
 //! | `proofs.rs` | what a later process must know to recognize those files |
+//! | `outage.rs` | whether the bucket is down, so that a shutdown keeps its segments on disk |
+//! | `backlog.rs` | when the next process uploads those |
 //!
 //! Invariant: nothing is written or deleted unless the newest listing has shown that the timeline is
 //! [`History::Own`].
 //!
 //! [`History::Own`]: survey::History::Own
 
+mod backlog;
+mod outage;
 mod proofs;
 mod queue;
 mod seals;
@@ -23,18 +27,22 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kelson_storage::archive::{Boundary, Span};
 use tokio::time::Instant;
 
+use self::backlog::Backlog;
+use self::outage::Outage;
 pub(super) use self::proofs::Proofs;
 pub(super) use self::queue::Body;
 use self::queue::Queue;
 use self::seals::Seals;
-pub(super) use self::survey::Findings;
+pub use self::survey::SHORT_RETENTION;
 use self::survey::TimelineSurvey;
+pub(super) use self::survey::{Findings, SURVEY_SECONDS};
 use self::tail::Tail;
 use super::metrics::Task;
 use crate::name::{Base, File};
@@ -44,6 +52,16 @@ const BARRED_SECONDS: u32 = 20;
 
 /// Seconds without progress after which a shutdown leaves the rest unarchived.
 const STOP_SECONDS: u32 = 10;
+
+/// Seconds of failures, also from before a shutdown, after which that keeps the rest on disk. They allow for
+/// one repetition.
+const STOP_FAILING_SECONDS: u32 = 3;
+
+/// Seconds that a shutdown gives a bucket which is known to be down, in case it has just returned.
+const STOP_LAST_ATTEMPT_SECONDS: u32 = 1;
+
+/// Seconds without progress after which an upload is reported. Its request fails only after several timeouts.
+const SILENT_UPLOAD_SECONDS: u32 = 20;
 
 /// Most seconds of a shutdown if other members go on. They have the same segments, and keep sealing more.
 const STOP_SHARED_SECONDS: u32 = 20;
@@ -116,6 +134,10 @@ pub(super) enum Action {
     },
     /// Uploads the open segment as far as it has come.
     UploadTail,
+    /// Uploads what earlier processes have kept on disk. The timeline `own` is this history's.
+    Deliver {
+        own: u64,
+    },
     /// Saves these encoded [`Proofs`].
     Remember(Vec<u8>),
     /// Cancels the upkeep that runs, which then has no outcome, and starts this one.
@@ -152,6 +174,7 @@ pub(super) enum Outcome {
     Packed(Span, Result<Bytes, String>),
     Uploaded(Span, Result<(), String>),
     TailUploaded(Result<(), String>),
+    Delivered(Result<(), String>),
     Remembered,
     /// As for `Sealed`.
     Begun,
@@ -189,6 +212,11 @@ pub(super) enum Report {
     Overflow {
         bytes: usize,
     },
+    /// The `retention` is so short that the history between these Unix milliseconds will be deleted.
+    Expiring {
+        retention: Duration,
+        times: std::ops::Range<u64>,
+    },
 }
 
 /// Where the member stands with the cluster's timeline.
@@ -209,6 +237,8 @@ struct Stop {
     seals: u32,
     /// Whether no other member could archive what this one leaves.
     is_alone: bool,
+    /// The seconds for which it lets the bucket fail.
+    failing_seconds: u32,
 }
 
 /// How a shutdown ends.
@@ -227,6 +257,8 @@ pub(super) struct Machine {
     queue: Queue,
     tail: Tail,
     proofs: Proofs,
+    outage: Outage,
+    backlog: Backlog,
     stop: Option<Stop>,
     actions: Vec<Action>,
 }
@@ -238,11 +270,24 @@ impl Machine {
             seals: Seals::new(now),
             queue: Queue::new(now),
             tail: Tail::default(),
+            outage: Outage::default(),
+            backlog: Backlog::default(),
             stop: None,
             actions: Vec::new(),
             rules,
             proofs,
         }
+    }
+
+    /// Takes note that earlier processes have kept segments of `timelines`. To be called before the first
+    /// step.
+    pub(super) fn resume(&mut self, now: Instant, timelines: BTreeSet<u64>) {
+        self.backlog = Backlog::new(timelines, now);
+    }
+
+    /// Whether the next listing is a regular one, and not a repetition.
+    pub(super) fn is_settled(&self) -> bool {
+        matches!(&self.course, Course::Following(survey) if survey.is_settled())
     }
 
     /// Whether it takes segments. While it compresses, they wait in the store's feed.
@@ -270,19 +315,47 @@ impl Machine {
     /// Begins a graceful shutdown.
     pub(super) fn stop(&mut self, now: Instant, is_alone: bool) {
         assert!(self.stop.is_none(), "it stops once");
-        self.stop = Some(Stop { began: now, progressed: now, has_failed: false, seals: 0, is_alone });
+        let failing_seconds = STOP_FAILING_SECONDS;
+        self.stop = Some(Stop {
+            began: now,
+            progressed: now,
+            has_failed: false,
+            seals: 0,
+            is_alone,
+            failing_seconds,
+        });
+        self.queue.hurry(now);
         if let Course::Following(survey) = &mut self.course {
             survey.hurry(now, is_alone, &mut self.actions);
         }
+    }
+
+    /// Returns the segments that are not known to be in the archive, oldest first.
+    pub(super) fn queued(&self) -> impl Iterator<Item = (Span, Body)> {
+        self.queue.segments()
+    }
+
+    /// Whether the open segment should have been uploaded as a tail, and has not been.
+    pub(super) fn owes_tail(&self) -> bool {
+        self.tail.is_pending()
+    }
+
+    /// Gives the bucket more time, because the disk cannot keep the segments. Returns `false` if it has had
+    /// that time.
+    pub(super) fn prolong_stop(&mut self) -> bool {
+        self.stop
+            .as_mut()
+            .is_some_and(|stop| std::mem::replace(&mut stop.failing_seconds, STOP_SECONDS) < STOP_SECONDS)
     }
 
     /// Records that the archive has taken bytes. Those of a base do not prolong a shutdown, because it can
     /// take minutes. Neither do those of an upload that has failed during it: a full or denied bucket takes
     /// them and then refuses.
     pub(super) fn advance(&mut self, now: Instant) {
+        self.outage.advance();
         let has_no_base = !matches!(&self.course, Course::Following(survey) if survey.is_taking_base());
         if let Some(stop) = &mut self.stop
-            && self.queue.is_uploading()
+            && (self.queue.is_uploading() || self.backlog.is_running())
             && !stop.has_failed
             && has_no_base
         {
@@ -293,10 +366,22 @@ impl Machine {
     /// Takes the outcome of an action.
     pub(super) fn finish(&mut self, view: &View, outcome: Outcome) {
         let (rules, now, actions) = (&self.rules, view.now, &mut self.actions);
+        let is_own = matches!(&self.course, Course::Following(survey) if survey.is_own());
+        match &outcome {
+            Outcome::Uploaded(_, result) | Outcome::TailUploaded(result) => {
+                self.outage.finish(now, result.is_ok())
+            }
+            Outcome::Listed(result) if !is_own => self.outage.finish(now, result.is_ok()),
+            _ => {}
+        }
         match (outcome, &mut self.course) {
             (Outcome::Sealed, _) => self.seals.finish(now),
             (Outcome::TailUploaded(result), _) => {
                 self.tail.finish(rules, now, result.is_ok());
+                actions.extend(result.err().map(|error| Action::Report(Report::Failed(Task::Upload, error))));
+            }
+            (Outcome::Delivered(result), _) => {
+                self.backlog.finish(rules, now, result.is_ok());
                 actions.extend(result.err().map(|error| Action::Report(Report::Failed(Task::Upload, error))));
             }
             (Outcome::Remembered, _) => self.proofs.finish_saving(),
@@ -327,7 +412,13 @@ impl Machine {
         self.follow(view);
         self.queue.keep_only(view.open.map(|open| open.timeline));
         if let (Course::Following(survey), Some(open)) = (&mut self.course, view.open) {
-            survey.step(view, &mut self.actions);
+            let has_uploaded = survey.uploaded_end().is_some();
+            if has_uploaded && !self.outage.is_failing() && self.backlog.begins(view.now) {
+                self.actions.push(Action::Deliver { own: open.timeline });
+            }
+            if !(has_uploaded && self.backlog.is_awaited_by(open.timeline)) {
+                survey.step(view, &mut self.actions);
+            }
             let (is_own, uploaded_end) = (survey.is_own(), survey.uploaded_end());
             let is_due = match &self.stop {
                 Some(stop) => !self.seals.is_in_flight() && stop.wants_seal(&self.rules, view.now, open),
@@ -354,9 +445,22 @@ impl Machine {
                 }
             }
         }
+        self.watch_requests(view.now);
         self.actions.extend(self.queue.next_packing(&self.rules, view.now));
         self.actions.extend(self.proofs.next_saving().map(Action::Remember));
         std::mem::take(&mut self.actions)
+    }
+
+    /// Notices a request that hangs.
+    fn watch_requests(&mut self, now: Instant) {
+        let is_verifying =
+            matches!(&self.course, Course::Following(survey) if survey.is_listing() && !survey.is_own());
+        self.outage.observe(now, is_verifying || self.queue.is_uploading());
+        let patience = self.rules.seconds(SILENT_UPLOAD_SECONDS);
+        if self.queue.is_uploading() && self.outage.fail_if_silent(now, patience) {
+            let why = format!("no progress for {SILENT_UPLOAD_SECONDS} s");
+            self.actions.push(Action::Report(Report::Failed(Task::Upload, why)));
+        }
     }
 
     /// Brings the course in line with the cluster's timeline.
@@ -367,6 +471,9 @@ impl Machine {
             (Some(open), _) => {
                 self.proofs.begin(open.timeline, open.start, self.queue.spans());
                 let mut survey = TimelineSurvey::new(open.timeline, now);
+                if self.backlog.is_awaited_by(open.timeline) {
+                    survey.expect_backlogs();
+                }
                 if let Some(stop) = &self.stop {
                     survey.hurry(now, stop.is_alone, &mut self.actions);
                 }
@@ -402,10 +509,16 @@ impl Machine {
         let is_left_to_others = !stop.is_alone;
         let is_archived =
             self.queue.is_empty() && (is_left_to_others || (survey.is_restorable() && !open.has_changes));
-        let is_over = view.now >= stop.progressed + rules.seconds(STOP_SECONDS)
+        let is_down = view.now >= stop.began + rules.seconds(STOP_LAST_ATTEMPT_SECONDS)
+            && (self.outage.has_failed_for(view.now, rules.seconds(stop.failing_seconds))
+                || self.outage.is_silent_for(view.now, rules.seconds(STOP_SECONDS)));
+        let is_over = (is_down && is_sealed && self.proofs.is_saved())
+            || view.now >= stop.progressed + rules.seconds(STOP_SECONDS)
             || (is_left_to_others && view.now >= stop.began + rules.seconds(STOP_SHARED_SECONDS));
-        let is_idle =
-            self.proofs.is_saved() && self.takes_segments() && !(survey.is_own() && self.tail.is_pending());
+        let is_idle = self.proofs.is_saved()
+            && self.takes_segments()
+            && !self.backlog.is_running()
+            && !(survey.is_own() && self.tail.is_pending());
         if is_archived && (is_over || (is_sealed && is_idle)) {
             return Some(Ending::Archived);
         }

@@ -2,7 +2,7 @@
 //!
 //! The leader uploads immediately. A follower looks for the name 3 s later, and uploads if it is missing.
 //! That one rule covers elections, a leader that cannot reach the bucket, and directories that the members do
-//! not share. A busy cluster of three makes about 17,000 writes, 17,000 deletions and 35,000 lookups a day.
+//! not share. `docs/reference/buckets.md` counts the requests.
 
 use std::collections::VecDeque;
 
@@ -112,6 +112,17 @@ impl Queue {
 
     pub(super) fn spans(&self) -> impl Iterator<Item = Span> {
         self.packed.iter().chain(&self.plain).map(|segment| segment.span)
+    }
+
+    pub(super) fn segments(&self) -> impl Iterator<Item = (Span, Body)> {
+        self.packed.iter().chain(&self.plain).map(|segment| (segment.span, segment.body.clone()))
+    }
+
+    /// Ends the pause after a failed upload.
+    pub(super) fn hurry(&mut self, now: Instant) {
+        if !self.is_uploading() {
+            self.upload = Work::Idle(now);
+        }
     }
 
     fn oldest(&self) -> Option<&Queued> {

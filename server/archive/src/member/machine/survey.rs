@@ -33,8 +33,8 @@ use super::{Action, Outcome, Proofs, Report, Rules, Task, Upkeep, View};
 use crate::catalog::Listing;
 use crate::name::{Base, File};
 
-/// Seconds between two listings while all is well.
-const SURVEY_SECONDS: u32 = 3600;
+/// Seconds between two listings of the whole timeline.
+pub(in crate::member) const SURVEY_SECONDS: u32 = 3600;
 
 /// Longest pause between two listings while something is amiss, in seconds. It begins at 1 and doubles.
 const BACKOFF_SECONDS_MAX: u32 = 60;
@@ -71,9 +71,21 @@ const BASE_PAUSE_SECONDS: (u32, u32) = (10, 600);
 /// that one has written a segment by then.
 const PRUNE_SECONDS: u32 = 300;
 
+/// Shortest and longest pause after a failed deletion, in seconds. It doubles with each failure.
+const PRUNE_PAUSE_SECONDS: (u32, u32) = (10, 600);
+
+/// The intervals between two bases by which a timeline can outlast its retention in the normal course. With
+/// more, the retention was shortened.
+const SURPLUS_BASES_MAX: u32 = 4;
+
+/// A retention below this is most likely a slip, such as `3m` for three months.
+pub const SHORT_RETENTION: Duration = Duration::from_secs(3600);
+
 /// A listing of the timeline, and what the member knew after a read barrier that followed it.
 pub(in crate::member) struct Findings {
     pub listing: Listing,
+    /// The time since its older segments were listed.
+    pub age: Duration,
     /// For each end of a chain that the store can place, whether its history has passed it. `None` if the
     /// barrier failed: the member may then lag behind its own history's segments.
     pub passed: Option<BTreeMap<Boundary, bool>>,
@@ -113,6 +125,8 @@ struct Rest {
     was_leader: bool,
     /// When the newest base is looked for; `None` while that runs.
     probe_at: Option<Instant>,
+    /// Whether nothing is amiss.
+    is_settled: bool,
 }
 
 /// This member's newest consecutive segments that are in the archive.
@@ -150,8 +164,18 @@ pub(super) struct TimelineSurvey {
     lacking: Option<Instant>,
     /// When the next attempt at a base may begin, and the pause before it.
     next_base: (Instant, Duration),
+    /// Whether the last attempt at the base that it needs has failed.
+    has_base_failed: bool,
+    /// The pause after the last deletion, in seconds; 0 if that has succeeded.
+    prune_pause: u32,
     /// The newest base, and the index at which the oldest segment begins.
     last_listing: Option<(File, u64)>,
+    /// The [`Findings::age`] of the newest listing.
+    listing_age: Duration,
+    /// Whether peers may be about to fill a gap with the segments that they have kept on disk.
+    expects_backlogs: bool,
+    /// Whether it has reported what the retention deletes.
+    has_announced_expiry: bool,
 }
 
 impl TimelineSurvey {
@@ -166,7 +190,12 @@ impl TimelineSurvey {
             backoff: 1,
             lacking: None,
             next_base: (now, Duration::ZERO),
+            has_base_failed: false,
+            prune_pause: 0,
             last_listing: None,
+            listing_age: Duration::ZERO,
+            expects_backlogs: false,
+            has_announced_expiry: false,
         }
     }
 
@@ -182,6 +211,20 @@ impl TimelineSurvey {
     /// Whether a base leads up to this member's newest upload.
     pub(super) fn is_restorable(&self) -> bool {
         self.is_own() && self.streak.is_some_and(|streak| streak.is_restorable)
+    }
+
+    pub(super) fn is_listing(&self) -> bool {
+        matches!(self.stage, Stage::Listing(_))
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        matches!(self.stage, Stage::Resting(Rest { is_settled: true, .. }))
+    }
+
+    /// Gives the peers time to notice that the bucket is back, before a gap counts. This member has kept
+    /// segments through a restart, so they may have too.
+    pub(super) fn expect_backlogs(&mut self) {
+        self.expects_backlogs = true;
     }
 
     pub(super) fn is_taking_base(&self) -> bool {
@@ -285,6 +328,7 @@ impl TimelineSurvey {
         match (outcome, self.stage) {
             (Outcome::Listed(Ok(findings)), Stage::Listing(streak)) => {
                 report(Task::List, Ok(()));
+                self.listing_age = findings.age;
                 self.retry_later(rules, view);
                 if self.judge(rules, view, proofs, &findings, actions)
                     && let Some(streak) = streak
@@ -308,9 +352,13 @@ impl TimelineSurvey {
                 self.finish_base(rules, view, result.ok(), (view.now - began, gap), actions);
             }
             (Outcome::Pruned(result), Stage::Pruning) => {
-                match result {
-                    Ok(()) => self.settle(rules, view),
-                    Err(_) => self.rest(rules, view, rules.seconds(self.backoff)),
+                if result.is_ok() {
+                    self.prune_pause = 0;
+                    self.settle(rules, view);
+                } else {
+                    let (least, most) = PRUNE_PAUSE_SECONDS;
+                    self.prune_pause = (2 * self.prune_pause).clamp(least, most);
+                    self.rest(rules, view, rules.seconds(self.prune_pause));
                 }
                 report(Task::Prune, result);
             }
@@ -428,17 +476,43 @@ impl TimelineSurvey {
         if !self.has_duty() {
             return;
         }
+        self.announce_expiry(listing, retention, longest, actions);
+        self.expects_backlogs &= !is_restorable;
         if !is_restorable || !has_recent_base {
             let gap = if is_restorable { None } else { newest.map(|end| end.time_ms) };
             return self.take_base_in_turn(rules, view, findings, gap, actions);
         }
-        self.lacking = None;
+        (self.lacking, self.has_base_failed) = (None, false);
         actions.push(Action::Report(Report::Works(Task::Base)));
         if self.duty != Duty::All || self.time_to_prune(rules, view.now).is_some() {
             return self.settle(rules, view);
         }
         let (timeline, files) = (self.timeline, listing.expired(retention, longest));
         self.begin(Stage::Pruning, Upkeep::Prune { timeline, files }, actions);
+    }
+
+    /// Reports once what `retention` will delete, if it is suspiciously short or has been shortened. After a
+    /// start, that leaves the operator [`PRUNE_SECONDS`] to correct it.
+    fn announce_expiry(
+        &mut self,
+        listing: &Listing,
+        retention: Duration,
+        longest: Duration,
+        actions: &mut Vec<Action>,
+    ) {
+        let (Some(oldest), Some(newest)) = (listing.links.first(), listing.links.last()) else {
+            return;
+        };
+        let usual = match retention < SHORT_RETENTION {
+            true => retention,
+            false => retention + SURPLUS_BASES_MAX * BASE_AGE.min(retention),
+        };
+        if !self.has_announced_expiry && listing.archived_after(0, longest).0 > usual {
+            self.has_announced_expiry = true;
+            let end = newest.span.to.time_ms.saturating_sub(retention.as_millis() as u64);
+            actions
+                .push(Action::Report(Report::Expiring { retention, times: oldest.span.from.time_ms..end }));
+        }
     }
 
     /// Returns the time until the first deletion is allowed; `None` once it is.
@@ -465,9 +539,13 @@ impl TimelineSurvey {
             Some(_) if findings.has_peers => GAP_SECONDS,
             _ => 0,
         };
+        let may_be_filled = self.expects_backlogs && gap.is_some() && findings.has_peers;
+        let wait = wait.saturating_add(if may_be_filled { BACKOFF_SECONDS_MAX } else { 0 });
         let (timeline, began) = (self.timeline, view.now);
         if began >= *self.lacking.get_or_insert(began) + rules.seconds(wait) && began >= self.next_base.0 {
             self.begin(Stage::TakingBase { began, gap }, Upkeep::TakeBase { timeline }, actions);
+        } else if self.has_base_failed && began < self.next_base.0 {
+            self.rest(rules, view, self.next_base.0 - began);
         }
     }
 
@@ -480,6 +558,7 @@ impl TimelineSurvey {
         actions: &mut Vec<Action>,
     ) {
         let mut pause = 10 * took;
+        self.has_base_failed = base.is_none();
         match base {
             Some(base) => {
                 (self.lacking, self.backoff) = (None, 1);
@@ -490,14 +569,18 @@ impl TimelineSurvey {
         let (least, most) = BASE_PAUSE_SECONDS;
         let pause = pause.clamp(rules.seconds(least), rules.seconds(most));
         self.next_base = (view.now + pause, pause);
-        self.rest(rules, view, rules.seconds(self.backoff));
+        // After a failure, the next listing is the one that precedes the next attempt.
+        self.rest(rules, view, if self.has_base_failed { pause } else { rules.seconds(self.backoff) });
     }
 
     /// Rests until the next regular listing.
     fn settle(&mut self, rules: &Rules, view: &View) {
         self.backoff = 1;
         let pause = self.time_to_prune(rules, view.now).unwrap_or(rules.seconds(SURVEY_SECONDS));
-        self.rest(rules, view, pause.min(rules.retention / 4));
+        self.rest(rules, view, pause.min(rules.retention / 4).saturating_sub(self.listing_age));
+        if let Stage::Resting(rest) = &mut self.stage {
+            rest.is_settled = true;
+        }
     }
 
     /// Rests briefly, and longer with each listing until it has settled.
@@ -512,6 +595,7 @@ impl TimelineSurvey {
             until: view.now + pause,
             was_leader: view.is_leader,
             probe_at: Some(view.now + rules.seconds(PROBE_SECONDS)),
+            is_settled: false,
         });
     }
 }
@@ -519,6 +603,6 @@ impl TimelineSurvey {
 impl Rest {
     /// Returns a rest that has ended at `now`.
     fn over(now: Instant) -> Self {
-        Self { until: now, was_leader: true, probe_at: None }
+        Self { until: now, was_leader: true, probe_at: None, is_settled: false }
     }
 }

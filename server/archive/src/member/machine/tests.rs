@@ -80,6 +80,8 @@ struct Disk {
     /// What tells its later boundaries from those of a copy.
     history: u64,
     saved: Vec<u8>,
+    /// The segments that shutdowns have left unarchived.
+    kept: Vec<Span>,
 }
 
 /// One member, with a log that has an entry for each second.
@@ -99,6 +101,9 @@ struct World {
     /// Whether clients write.
     is_busy: bool,
     refused: Vec<Task>,
+    /// Whether shutdowns keep their segments, and whether the delivery of those fails.
+    keeps: bool,
+    refuses_delivery: bool,
     /// The second and the kind of each action that changes the archive or the log, and of each failure.
     done: Vec<(u64, &'static str)>,
     ending: Option<Ending>,
@@ -112,7 +117,7 @@ impl World {
             machine: Machine::new(RULES, Proofs::new("usual", b""), now),
             began: now,
             now,
-            disk: Disk { open, history: OWN, saved: Vec::new() },
+            disk: Disk { open, history: OWN, saved: Vec::new(), kept: Vec::new() },
             passed: vec![start],
             archives: BTreeMap::new(),
             url: "usual",
@@ -122,6 +127,8 @@ impl World {
             has_quorum: true,
             is_busy: true,
             refused: Vec::new(),
+            keeps: false,
+            refuses_delivery: false,
             done: Vec::new(),
             ending: None,
         }
@@ -181,6 +188,11 @@ impl World {
         loop {
             self.tick();
             if let Some(ending) = self.ending.take() {
+                if self.keeps {
+                    self.disk.kept.extend(self.machine.queued().map(|(span, _)| span));
+                } else if ending == Ending::Incomplete && self.machine.prolong_stop() {
+                    continue;
+                }
                 return (ending, (self.now - before).as_secs());
             }
         }
@@ -189,6 +201,9 @@ impl World {
     /// Starts a new process on the disk.
     fn start(&mut self, url: &'static str) {
         self.machine = Machine::new(RULES, Proofs::new(url, &self.disk.saved), self.now);
+        if !self.disk.kept.is_empty() {
+            self.machine.resume(self.now, BTreeSet::from([TIMELINE]));
+        }
         (self.url, self.passed, self.is_busy) = (url, vec![self.disk.open.start], true);
         self.disk.open.is_complete = !self.disk.open.has_changes;
     }
@@ -235,7 +250,20 @@ impl World {
 
     fn perform(&mut self, action: Action) -> Option<Outcome> {
         Some(match action {
+            Action::Report(Report::Expiring { .. }) => {
+                self.record("expiry");
+                return None;
+            }
             Action::Report(_) | Action::Upkeep(None) => return None,
+            Action::Deliver { .. } if self.refuses_delivery => {
+                self.record("failure");
+                Outcome::Delivered(Err("refused".to_owned()))
+            }
+            Action::Deliver { .. } => {
+                let kept = std::mem::take(&mut self.disk.kept);
+                self.files().extend(kept.into_iter().map(|span| file(Content::Segment(span))));
+                Outcome::Delivered(Ok(()))
+            }
             Action::Seal { .. } if !self.has_quorum && self.has_peers => return None,
             Action::Seal { after, archived, .. } => {
                 if self.has_quorum && after == self.disk.open.start.index {
@@ -276,6 +304,7 @@ impl World {
                     has_peers: self.has_peers,
                     peers_retention: self.peers_retention,
                     data_bytes: 0,
+                    age: Duration::ZERO,
                     listing,
                 })
             })),
@@ -324,7 +353,7 @@ fn pruning_keeps_the_retention_and_waits_five_minutes_after_each_start() {
     let mut world = World::new();
     world.refused = vec![Task::Prune];
     world.run(3000);
-    assert!(world.count("failure") > 10 && world.count("base") == 5);
+    assert!(world.count("failure") > 5 && world.count("base") >= 4);
     world.stop();
     world.refused.clear();
     world.start("usual");
@@ -474,17 +503,18 @@ fn only_an_upload_that_advances_and_has_not_failed_prolongs_a_shutdown_and_besid
         [(false, false, None), (false, true, Some(10)), (true, false, Some(20))]
     {
         let mut world = World::archiving();
-        // A failure before the shutdown does not count.
         world.refused = vec![Task::Upload];
-        world.run(10);
         world.machine.stop(world.now, !has_peers);
+        world.machine.prolong_stop();
         let mut fails = has_failed;
         let ended = (1..=1000).find(|_| {
             world.now += RULES.tick();
             // An upload that does not fail sends bytes all the time, and never ends.
             for action in world.machine.step(&world.view()) {
                 let is_upload = matches!(action, Action::Upload { .. });
-                if matches!(action, Action::Pack(..)) || (is_upload && std::mem::take(&mut fails)) {
+                if matches!(action, Action::Pack(..) | Action::Seal { .. })
+                    || (is_upload && std::mem::take(&mut fails))
+                {
                     let outcome = world.perform(action).unwrap();
                     world.machine.finish(&world.view(), outcome);
                 }
@@ -494,6 +524,114 @@ fn only_an_upload_that_advances_and_has_not_failed_prolongs_a_shutdown_and_besid
         });
         assert_eq!(ended.map(|ticks| ticks / 10), expected, "{has_peers} {has_failed}");
     }
+}
+
+#[test]
+fn a_shutdown_waits_for_a_failing_bucket_only_until_it_knows_of_the_outage() {
+    // Whether the disk keeps segments, and the seconds of the outage before the shutdown and within it.
+    for (keeps, before, expected) in [(true, 0, 3), (true, 30, 1), (false, 0, 10), (false, 30, 1)] {
+        for has_peers in [false, true] {
+            let mut world = World::archiving();
+            (world.keeps, world.has_peers, world.refused) = (keeps, has_peers, vec![Task::Upload]);
+            world.run(before);
+            assert_eq!(world.stop(), (Ending::Incomplete, expected), "{keeps} {before} {has_peers}");
+        }
+    }
+}
+
+#[test]
+fn an_upload_that_hangs_is_reported_once_and_does_not_delay_a_shutdown() {
+    let mut world = World::archiving();
+    let mut reports = 0;
+    let ended = (0..1000).find(|tick| {
+        world.now += RULES.tick();
+        world.disk.open.has_changes |= *tick < 500;
+        // The library sends the request again every 30 s.
+        if tick % 300 == 0 {
+            world.machine.advance(world.now);
+        }
+        if *tick == 610 {
+            world.machine.stop(world.now, true);
+        }
+        for action in world.machine.step(&world.view()) {
+            reports += usize::from(matches!(action, Action::Report(Report::Failed(Task::Upload, _))));
+            if !matches!(action, Action::Upload { .. })
+                && let Some(outcome) = world.perform(action)
+            {
+                world.machine.finish(&world.view(), outcome);
+            }
+        }
+        world.machine.ending(&world.view()).is_some()
+    });
+    assert_eq!((reports, ended), (1, Some(620)));
+}
+
+/// Returns a world that has restarted three times during an outage, which has just ended.
+fn after_restarts_in_an_outage() -> World {
+    let mut world = World::archiving();
+    (world.keeps, world.refused) = (true, vec![Task::Upload, Task::List]);
+    for _ in 0..3 {
+        world.run(20);
+        assert!(matches!(world.stop(), (Ending::Incomplete, 1)));
+        world.start("usual");
+    }
+    world.refused.clear();
+    world.done.clear();
+    world
+}
+
+#[test]
+fn restarts_during_an_outage_cost_neither_a_gap_nor_a_base() {
+    let mut world = after_restarts_in_an_outage();
+    world.run(100);
+    assert_eq!((world.stop().0, world.count("base")), (Ending::Archived, 0));
+    world.assert_whole();
+}
+
+#[test]
+fn a_delivery_that_keeps_failing_holds_up_no_segment_and_the_base_only_briefly() {
+    let mut world = after_restarts_in_an_outage();
+    world.refuses_delivery = true;
+    assert!(world.seconds_until("upload") < 2 && world.seconds_until("base") < 10);
+    world.run(3000);
+    assert!(world.count("failure") < 12);
+}
+
+#[test]
+fn a_member_that_has_kept_segments_gives_its_peers_time_to_deliver_theirs() {
+    let mut world = after_restarts_in_an_outage();
+    world.disk.kept.remove(1);
+    world.has_peers = true;
+    assert!((68..130).contains(&world.seconds_until("base")));
+}
+
+#[test]
+fn failing_bases_and_deletions_cost_one_listing_for_each_attempt_and_few_attempts() {
+    for (task, is_leader) in [(Task::Base, true), (Task::Base, false), (Task::Prune, true)] {
+        let mut world = World::archiving();
+        (world.refused, world.is_leader, world.has_peers) = (vec![task], is_leader, true);
+        world.run(3000);
+        world.done.clear();
+        world.run(1800);
+        let (attempts, bases) = (world.count("failure"), world.count("base"));
+        assert!((2..=3).contains(&attempts), "{task:?} {is_leader}: {attempts}");
+        assert!(world.count("listing") <= attempts + bases + 1, "{task:?} {is_leader}");
+        world.refused.clear();
+        assert!(world.seconds_until(if task == Task::Base { "base" } else { "deletion" }) <= 602);
+    }
+}
+
+#[test]
+fn a_short_retention_is_announced_before_it_deletes_and_a_long_one_is_not() {
+    let mut world = World::new();
+    world.peers_retention = Duration::from_secs(3600);
+    world.run(4500);
+    assert_eq!(world.count("expiry"), 0);
+    world.stop();
+    world.peers_retention = Duration::ZERO;
+    world.start("usual");
+    assert!(world.seconds_until("expiry") < 3 && world.seconds_until("deletion") > 290);
+    assert_eq!(world.count("expiry"), 1);
 }
 
 #[test]

@@ -17,8 +17,8 @@ use crate::common::syntax::ignored;
 ///
 /// List the archive, write two small files named kelson-check-* into it, one of them with a multipart upload,
 /// read that one back, and delete both. A failed read or deletion is only a warning, because members can
-/// archive without them. The archive need not exist yet. `kelson cluster apply` runs this command on the hosts
-/// before it deploys other settings for a bucket.
+/// archive without them. The archive need not exist yet. `kelson cluster apply` runs this command on the
+/// hosts before it deploys other settings for a bucket.
 #[derive(Args)]
 #[command(arg = ignored("identity"))]
 pub struct Check {

@@ -40,6 +40,8 @@ pub struct Store {
     pub listing_fault: Option<(ListingFault, usize)>,
     /// The deletion of this file is refused.
     pub locked_file: Option<String>,
+    /// Whether no file can be deleted, and none replaced by a single request.
+    pub is_immutable: bool,
     /// The time that the link takes for 16 KiB.
     pub step_time: Duration,
     /// The bytes of a response after which its connection breaks.
@@ -77,6 +79,9 @@ impl Store {
         match (&*request.method, self.provider) {
             ("GET", provider) if request.query.contains(provider.listing()) => self.list(request),
             ("GET" | "HEAD", _) => self.read(&name, request),
+            ("PUT", _) if self.is_immutable && self.files.contains_key(&name) => {
+                Response::error(403, "RetentionPolicyNotMet", "Not yet.")
+            }
             (_, Provider::Azure) => self.change_on_azure(name, request),
             _ => self.change(name, request),
         }
@@ -122,7 +127,7 @@ impl Store {
 
     /// Returns the status of the deletion.
     pub(super) fn delete(&mut self, name: &str) -> u16 {
-        if self.locked_file.as_deref() == Some(name) {
+        if self.is_immutable || self.locked_file.as_deref() == Some(name) {
             return LOCKED;
         }
         self.files.remove(name).map_or(404, |_| 202)
