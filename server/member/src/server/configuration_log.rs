@@ -1,5 +1,6 @@
 //! The lines with which a member logs its configuration at startup.
 
+use kelson_archive::member::SHORT_RETENTION;
 use kelson_shared::base::encryption::KeySource;
 use kelson_shared::base::version::{KELSON_VERSION, SERVER_VERSION};
 use kelson_shared::config::{Config, urls};
@@ -45,6 +46,13 @@ pub(super) fn log_configuration(config: &Config) {
     }
     for flaw in &config.quotas.flawed_rules {
         warn!(rule = flaw.rule, "a rule of --quota-prefix-bytes {}", flaw.cause);
+    }
+    if config.archive.retention < SHORT_RETENTION {
+        warn!(
+            "--archive-retention is only {} (m means minutes; three months are 90d); unless another member has a longer \
+             one, this member begins to delete all older history from the archive in 5 minutes",
+            kelson_shared::status::units::seconds(config.archive.retention.as_secs())
+        );
     }
     if config.unsafe_no_fsync {
         warn!("fsync is disabled (--unsafe-no-fsync): a crash of this machine can lose data");

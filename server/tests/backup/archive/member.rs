@@ -171,6 +171,16 @@ async fn the_timeline_continues_through_a_downgrade() {
 }
 
 #[tokio::test]
+async fn a_retention_of_minutes_is_accepted_with_a_warning() {
+    for (retention, warns) in [("3m", true), ("1h", false)] {
+        let scratch = tempfile::tempdir().unwrap();
+        let archive = Archive::in_directory(scratch.path());
+        let (member, _) = archive.single("m", &["--archive-retention", retention]).await;
+        assert_eq!(member.log().contains("m means minutes"), warns, "{}", member.log());
+    }
+}
+
+#[tokio::test]
 async fn wrong_flags_are_refused_without_their_secrets() {
     let scratch = tempfile::tempdir().unwrap();
     let [mut member] = cluster::<1>(scratch.path(), "m");

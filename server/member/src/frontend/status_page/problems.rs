@@ -356,13 +356,19 @@ fn backup(report: &Report) -> Option<Problem> {
     is_overdue.then(|| Problem::new(ProblemKind::Backup, Some(&report.member_id), text))
 }
 
+/// The age of the archive from which an upload that has failed is a problem, in seconds. A busy cluster has
+/// then repeated it several times.
+const FAILING_UPLOAD_SECONDS: u64 = 20;
+
 fn archive(report: &Report) -> Option<Problem> {
     let archive = report.archive.as_ref()?;
     let has_never_worked = archive.newest_time_ms.is_none() && archive.error.is_some();
+    let cannot_upload = archive.age_seconds >= FAILING_UPLOAD_SECONDS
+        && archive.error.as_ref().is_some_and(|error| error.contains(Task::Upload.action()));
     let cause = archive.error.as_ref().map(|error| format!(" Last failure: {error}"));
     let (age, cause) =
         (kelson_shared::status::units::seconds(archive.age_seconds), cause.unwrap_or_default());
-    let text = if has_never_worked || archive.age_seconds >= ARCHIVE_SECONDS {
+    let text = if has_never_worked || cannot_upload || archive.age_seconds >= ARCHIVE_SECONDS {
         format!("The changes of the last {age} cannot be restored from the archive.{cause}")
     } else if let [error] = &archive.upkeep_errors[..]
         && error.contains(Task::Prune.action())
@@ -401,6 +407,21 @@ mod tests {
             let text = archive(&report).unwrap().text;
             assert!(text.contains(error), "{text}");
             assert_eq!(text.contains("Raise --archive-retention"), is_immutable, "{text}");
+        }
+    }
+
+    #[test]
+    fn uploads_that_fail_are_reported_long_before_the_archive_is_old() {
+        for (age_seconds, error, is_reported) in [
+            (19, Some("cannot upload a segment: 503"), false),
+            (20, Some("cannot upload a segment: 503"), true),
+            (60, Some("cannot list the archive: 503"), false),
+            (60, None, false),
+        ] {
+            let error = error.map(str::to_owned);
+            let state = Archive { age_seconds, newest_time_ms: Some(1), error, ..Archive::default() };
+            let report = Report { archive: Some(state), ..Report::default() };
+            assert_eq!(archive(&report).is_some(), is_reported, "{age_seconds} s");
         }
     }
 
