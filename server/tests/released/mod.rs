@@ -13,6 +13,7 @@ mod newest_segment;
 mod recovery;
 mod report;
 mod since_0_3_0;
+mod small_files;
 mod v0_2_0;
 mod workstations;
 mod write;
