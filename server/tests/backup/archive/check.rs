@@ -38,12 +38,13 @@ async fn a_tail_that_an_immutable_bucket_has_already_is_no_failure() {
     archive.start(&mut members, &[]).await;
     leader_first(&mut members).await;
     archive.reaches(members[0].client().put("k", "v").await).await;
-    members[0].client().put("last", "v").await;
+    let last = members[0].client().put("last", "v").await;
     let (lost, survivors) = members.split_at_mut(2);
     for survivor in &*survivors {
         eventually("the last put", async || survivor.client().get("last").await.is_some()).await;
     }
     lost.iter_mut().for_each(Member::kill);
+    archive.reaches(last).await;
     for survivor in survivors {
         survivor.stop().await;
         let log = survivor.log();
