@@ -1,6 +1,6 @@
 //! Progress bars on standard error. Nothing is drawn unless that is a terminal.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -41,28 +41,37 @@ pub fn spinner(label: &'static str) -> impl Sized {
     spinner
 }
 
-/// A writer that reports the bytes written so far.
+/// A writer or a reader that reports the bytes that have passed so far.
 pub struct Counted<W, F> {
-    output: W,
+    inner: W,
     report: F,
     bytes: u64,
 }
 
 impl<W, F> Counted<W, F> {
-    pub fn new(output: W, report: F) -> Self {
-        Self { output, report, bytes: 0 }
+    pub fn new(inner: W, report: F) -> Self {
+        Self { inner, report, bytes: 0 }
     }
 }
 
 impl<W: Write, F: FnMut(u64)> Write for Counted<W, F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.output.write(bytes)?;
+        let written = self.inner.write(bytes)?;
         self.bytes += written as u64;
         (self.report)(self.bytes);
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
+        self.inner.flush()
+    }
+}
+
+impl<R: Read, F: FnMut(u64)> Read for Counted<R, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        self.bytes += count as u64;
+        (self.report)(self.bytes);
+        Ok(count)
     }
 }
