@@ -302,9 +302,9 @@ fn quota(report: &Report) -> Option<Problem> {
         Problem::new(ProblemKind::Quota, Some(&report.member_id), text)
     };
     // Under an alarm, that is the fault.
-    let is_full = database.live_bytes >= database.quota_bytes && report.alarms.is_empty();
+    let is_full = percent >= 100 && report.alarms.is_empty();
     Some(match history(report, QUOTA_PERCENT) {
-        Some(history) => problem(history).with_remedy(HISTORY_REMEDY),
+        Some(history) => problem(history).with_remedy(HISTORY_REMEDY).critical_if(is_full),
         None if is_full => problem(largest_prefix(report)).with_remedy(FULL_QUOTA_REMEDY).critical_if(true),
         None => problem(largest_prefix(report)),
     })
