@@ -55,7 +55,9 @@ reasons! {
     NotAMember "not_a_member" "it has no data, and the cluster does not list it"
         "Run `kelson member add`, or correct --initial-advertise-peer-urls.",
     NoQuorum "no_quorum" "it needs a quorum"
-        "Start the other members. If half or more have lost their data, start a survivor with --force-new-cluster."
+        "Start the other members, and check the peer ports. Each peer certificate must have the address that its member's \
+         connections come from. If the cluster has served, and half or more have lost their data, see \
+         docs/recovery/lost-quorum.md."
         "The quorum has to admit it, or to elect a leader.",
     NothingToForce "nothing_to_force" "it has no data to force a cluster from" "Remove --force-new-cluster."
         "It runs with `--force-new-cluster`.",
@@ -70,7 +72,8 @@ reasons! {
         "Wait, or stop it if it is to stay out."
         "See [self-healing](../by-hand.md#self-healing).",
     OldCopy "old_copy" "its data directory looks restored from a copy"
-        "Start it on its own directory. To continue from copies on all members, restart all with --restored=TOKEN."
+        "Start it on its own directory. To continue from copies on all members, run `kelson cluster recover`, or \
+         restart all with --restored=TOKEN."
         "See [disk snapshots](../by-hand.md#restore-from-disk-snapshots).",
     CatchingUp "catching_up" "it is catching up with the leader" "Wait; its log shows the progress.",
 }
@@ -145,23 +148,19 @@ impl Wait {
         Self { error: error.to_owned(), remedy: remedy.to_owned(), link: LINK.to_owned(), ..self }
     }
 
-    /// Whether the wait can be the result of failing links to the member's peers.
-    pub fn is_for_peers(&self) -> bool {
-        [Reason::NoPeer, Reason::NoQuorum, Reason::CatchingUp]
-            .iter()
-            .any(|reason| reason.texts()[0] == self.reason)
+    /// Whether the member waits for `reason`.
+    pub fn is(&self, reason: Reason) -> bool {
+        reason.texts()[0] == self.reason
     }
 
-    /// Whether the member has etcd's files, and has not finished converting them.
-    pub fn is_adopting(&self) -> bool {
-        Reason::Adopting.texts()[0] == self.reason
+    /// Whether the wait can be the result of failing links to the member's peers.
+    pub fn is_for_peers(&self) -> bool {
+        self.is(Reason::NoPeer) || self.is(Reason::NoQuorum) || self.is(Reason::CatchingUp)
     }
 
     /// Whether the remedy of this wait is for a cluster that has lost its quorum.
     pub fn assumes_lost_quorum(&self) -> bool {
-        [Reason::NoPeer, Reason::NoQuorum, Reason::OldCopy]
-            .iter()
-            .any(|reason| reason.texts()[0] == self.reason)
+        self.is(Reason::NoPeer) || self.is(Reason::NoQuorum) || self.is(Reason::OldCopy)
     }
 
     /// Returns the response to a probe.

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use kelson_shared::base::version::{KELSON_VERSION, is_too_old};
+use kelson_shared::config::urls::Url;
 use kelson_shared::status::dial_cause::TOO_OLD_REMEDY;
 use kelson_shared::status::problem_kind::{
     BACKUP_HOURS, DISTANT_ROUND_TRIP_MS, FSYNC_MS, HISTORY_REVISIONS, NEVER_COMPACTED_REVISIONS, ProblemKind,
@@ -12,6 +13,7 @@ use kelson_shared::status::problem_kind::{
 };
 use kelson_shared::status::report::{Listener, Member, Problem, Report};
 use kelson_shared::status::units::{micros, seconds};
+use kelson_shared::status::wait::Reason;
 
 use super::endpoint::endpoint_remedy;
 use super::finding::Finding;
@@ -37,9 +39,18 @@ pub(super) fn advice(side: &Side<'_>, survey: &ClusterReports) -> Vec<Finding> {
     findings
 }
 
-/// Returns the findings about the endpoints and members that gave no report.
-pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
-    let endpoints = survey.failed_endpoints.iter().map(|(url, cause)| {
+/// Returns the findings about the endpoints and members that gave no report. The endpoint of a member that
+/// is unreachable according to `findings` gets none.
+pub(super) fn silence(survey: &ClusterReports, findings: &[Finding]) -> Vec<Finding> {
+    let is_unreachable = |member: &&Member| {
+        let mut unreachable = findings.iter().filter(|finding| finding.is(ProblemKind::Unreachable));
+        !member.is_connected && unreachable.any(|finding| finding.member_id.as_ref() == Some(&member.id))
+    };
+    let members = survey.unchecked.iter().map(|(member, _)| member).filter(is_unreachable);
+    let urls = members.flat_map(|member| &member.client_urls).filter_map(|url| Url::parse(url).ok());
+    let explained: BTreeSet<_> = urls.map(|url| url.authority().to_owned()).collect();
+    let endpoints = survey.failed_endpoints.iter().filter(|(url, _)| !explained.contains(url.authority()));
+    let endpoints = endpoints.map(|(url, cause)| {
         Finding::new(ProblemKind::Endpoint, None, format!("{url} gave no report: {cause}."))
             .with_remedy(endpoint_remedy(cause))
     });
@@ -76,12 +87,15 @@ pub(super) fn waiting(Waiting { url, member_id, wait }: &Waiting, has_quorum: bo
     if has_quorum && wait.assumes_lost_quorum() {
         remedy = "A quorum serves without this member, so leave the others as they are. Check its --initial-cluster, its data \
                   directory and its links. If it is of an earlier cluster, see docs/recovery/member-down.md#replace-the-member.";
-    } else if has_quorum && wait.is_adopting() {
+    } else if has_quorum && wait.is(Reason::Adopting) {
         // In a healthy migration from etcd, the last member to convert its files is in this state too, but
         // needs only time.
         remedy = "A quorum serves without this member, so leave the others as they are. If its log keeps repeating \"waiting for a \
                   member\", as after `kelson leave` on this member alone, replace it: see docs/recovery/member-down.md#replace-the-member. \
                   Otherwise let it finish its conversion.";
+    } else if wait.is(Reason::NoQuorum) {
+        // A member of release 0.11.0 advises a forced start, even if its cluster has never formed.
+        [_, _, remedy] = Reason::NoQuorum.texts();
     }
     let peers = wait.peers.iter().map(|peer| format!(" Peer {}: {}.", peer.peer, peer.state));
     let text = format!("{url} does not serve yet ({}): {cause}.{}", wait.reason, peers.collect::<String>());

@@ -14,11 +14,11 @@ use super::{checks, client_certificates, clocks, problems, replicas, restart};
 pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
     // The other checks tell members apart by their ids, so their remedies would mislead.
     if !survey.twins.is_empty() {
-        return [checks::twins(survey), checks::silence(survey)].concat();
+        return [checks::twins(survey), checks::silence(survey, &[])].concat();
     }
     let sides = sides::divide(&survey.reports);
-    let mut findings = checks::silence(survey);
     let side_findings = diagnose_sides(&sides, survey);
+    let mut findings = checks::silence(survey, &side_findings);
     let has_quorum = sides.first().is_some_and(Side::serves);
     for waiting in &survey.waiting {
         // The remedy of a member that misses its peers is for a lost quorum, and would harm a cluster that
@@ -33,7 +33,7 @@ pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
     findings.extend(side_findings);
     // A cluster without a leader comes first, because the remedies for single members need a quorum.
     let is_cluster_leaderless =
-        |finding: &Finding| finding.check == ProblemKind::NoLeader.name() && finding.member_id.is_none();
+        |finding: &Finding| finding.is(ProblemKind::NoLeader) && finding.member_id.is_none();
     findings.sort_by_key(|finding| !is_cluster_leaderless(finding));
     findings
 }
@@ -87,7 +87,7 @@ fn diagnose_side<'r>(side: &Side<'r>, survey: &'r ClusterReports) -> Vec<Finding
     let mut problems = problems::merge(&side.reports, &cut_off_ids);
     if !has_leader || is_losing_quorum {
         // Every member is then unable to serve, so clients cannot be sent to another member.
-        problems.retain(|finding| finding.check != ProblemKind::UnableToServe.name());
+        problems.retain(|finding| !finding.is(ProblemKind::UnableToServe));
         findings.insert(0, no_leader(side));
     } else {
         let unexplained_reports =

@@ -2,12 +2,13 @@
 //! later releases can add fields and checks. `docs/reference/report.md` is generated from the comments of
 //! these structs.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use kelson_shared::base::escape::json_for_terminal;
 use kelson_shared::base::key_text::printable;
 use kelson_shared::base::manual::advice_lines;
-use kelson_shared::status::problem_kind::{ProblemKind, Severity};
+use kelson_shared::status::problem_kind::{DISK_ALARM_REMEDY, NOSPACE_LINK, ProblemKind, Severity};
 use kelson_shared::status::report::Report;
 use serde::Serialize;
 
@@ -43,6 +44,10 @@ impl Finding {
 
     pub(super) fn with_remedy(self, remedy: &str) -> Self {
         Self { remedy: remedy.to_owned(), ..self }
+    }
+
+    pub(super) fn is(&self, kind: ProblemKind) -> bool {
+        self.check == kind.name()
     }
 }
 
@@ -114,9 +119,11 @@ impl Diagnosis {
         format!("{}\n", json_for_terminal(&json))
     }
 
-    pub(super) fn text(&self) -> String {
+    /// Returns the text for a terminal. `reports` give the members' names.
+    pub(super) fn text(&self, reports: &[Report]) -> String {
+        let findings = condensed(&self.findings, reports);
         let mut text = String::new();
-        for finding in &self.findings {
+        for finding in &findings {
             text += &format!("{:<8}{}\n", finding.severity.label(), printable(&finding.text));
             for line in advice_lines(&finding.remedy, finding.link.as_deref()) {
                 text += &format!("        {}\n", printable(&line));
@@ -136,7 +143,45 @@ impl Diagnosis {
                 .collect();
             writeln!(text, "Roles: {}.", roles.join(", ")).expect("a String takes everything");
         }
-        let advice = self.findings.len() - self.faults;
-        format!("{text}Checked {names}. Faults: {}. Advice: {advice}.\n", self.faults)
+        let faults = findings.iter().filter(|finding| finding.severity == Severity::Fault).count();
+        format!("{text}Checked {names}. Faults: {faults}. Advice: {}.\n", findings.len() - faults)
     }
+}
+
+/// Returns `findings` for a person, who wants to read each thing once. The JSON keeps one finding for each
+/// member and check, because programs select by those.
+fn condensed(findings: &[Finding], reports: &[Report]) -> Vec<Finding> {
+    let members = reports.iter().flat_map(|report| report.members.iter().map(move |member| (report, member)));
+    let names: BTreeMap<_, _> =
+        members.map(|(report, member)| (&member.id, report.name_of(&member.id))).collect();
+    let has_quota_alarm = findings.iter().any(|finding| {
+        finding.is(ProblemKind::Alarm)
+            && finding.link.as_deref() == Some(NOSPACE_LINK)
+            && finding.remedy != DISK_ALARM_REMEDY
+    });
+    // Each finding, with the members that it names, and with its text before and after "ember NAME: ".
+    let mut groups = Vec::<(Finding, Vec<&str>, Option<(&str, &str)>)>::new();
+    for finding in findings.iter().filter(|finding| !(has_quota_alarm && finding.is(ProblemKind::Quota))) {
+        let name = finding.member_id.as_ref().and_then(|id| names.get(id)).copied();
+        let parts = name.and_then(|name| finding.text.split_once(&format!("ember {name}: ")));
+        let position = groups.iter().rposition(|(other, _, other_parts)| match parts {
+            Some(_) => {
+                *other_parts == parts
+                    && (other.severity, &other.remedy) == (finding.severity, &finding.remedy)
+            }
+            None => finding.is(ProblemKind::QuorumAtRisk) && other.is(ProblemKind::Unreachable),
+        });
+        match (position.map(|position| &mut groups[position]), parts) {
+            (None, _) => groups.push((finding.clone(), name.into_iter().collect(), parts)),
+            (Some((first, names, _)), Some((before, after))) => {
+                names.extend(name);
+                first.text = format!("{before}embers {}: {after}", names.join(", "));
+            }
+            (Some((unreachable, ..)), None) => {
+                unreachable.text += " One more failure would lose the quorum.";
+                unreachable.remedy += &format!(" {}", finding.remedy);
+            }
+        }
+    }
+    groups.into_iter().map(|(finding, ..)| finding).collect()
 }

@@ -2,6 +2,7 @@
 
 use kelson_shared::config::urls::Url;
 use kelson_shared::status::problem_kind::Severity::Fault;
+use kelson_shared::status::problem_kind::{DISK_ALARM_REMEDY, NOSPACE_LINK, ProblemKind, QUOTA_ALARM_REMEDY};
 use kelson_shared::status::report::{
     ClientCertificate, ClientCertificates, Election, FailedDial, Link, Listener, Member, Problem, Quotas,
     Report, Snapshot,
@@ -9,7 +10,7 @@ use kelson_shared::status::report::{
 use kelson_shared::status::wait::{Reason, Wait};
 
 use super::diagnosis::diagnose;
-use super::finding::Finding;
+use super::finding::{Diagnosis, Finding};
 use super::survey::{ClusterReports, Waiting};
 
 const NOW_MS: u64 = 1_000_000_000;
@@ -157,6 +158,61 @@ fn a_member_that_waits_has_one_finding_and_is_not_told_to_force_if_it_is_cut_off
         let found: Vec<_> =
             found.iter().map(|finding| (&*finding.check, finding.member_id.as_deref())).collect();
         assert_eq!(found, [(expected, Some("c"))], "{reason:?}");
+    }
+}
+
+#[test]
+fn a_cluster_that_has_never_formed_is_not_told_to_force() {
+    let of_last_release = r#"{"health":"false","outcome":"wait","reason":"no_quorum","error":"it has no leader",
+        "remedy":"Start a survivor with --force-new-cluster."}"#;
+    for wait in [Wait::named(Reason::NoQuorum), serde_json::from_str(of_last_release).unwrap()] {
+        let waiting = vec![Waiting { url: Url::parse("http://c:2379").unwrap(), member_id: None, wait }];
+        let remedy = diagnose(&ClusterReports { waiting, ..ClusterReports::default() }).remove(0).remedy;
+        assert!(remedy.contains("peer certificate") && !remedy.contains("force"), "{remedy}");
+    }
+}
+
+/// Returns the first line of each finding that the doctor prints.
+fn headlines(survey: &ClusterReports) -> Vec<String> {
+    let text = Diagnosis::new(&survey.reports, diagnose(survey)).text(&survey.reports);
+    let lines = text.lines().filter(|line| line.starts_with("FAULT") || line.starts_with("advice"));
+    lines.map(|line| line[8..].to_owned()).collect()
+}
+
+#[test]
+fn a_dead_member_is_one_finding_and_another_endpoint_keeps_its_own() {
+    for (endpoint, count) in [("http://c:2379", 1), ("http://typo:2379", 2)] {
+        let mut reports = cluster("abc");
+        reports.pop();
+        fail(&mut reports, "*c", "");
+        reports[0].problems.push(Problem::new(ProblemKind::QuorumAtRisk, None, "Only 2 of 3."));
+        let dead = Member { client_urls: vec!["http://c:2379".to_owned()], ..reports[0].members[2].clone() };
+        let lines = headlines(&ClusterReports {
+            reports,
+            failed_endpoints: vec![(Url::parse(endpoint).unwrap(), "refused".to_owned())],
+            unchecked: vec![(dead, "refused".to_owned())],
+            ..ClusterReports::default()
+        });
+        assert!(lines.len() == count && lines[count - 1].ends_with("would lose the quorum."), "{lines:?}");
+    }
+}
+
+#[test]
+fn a_full_quota_is_said_once() {
+    let (full, alarm) = ("Members a, b, c: It is full.", "NOSPACE alarm of members a, b: puts are refused.");
+    for (remedy, expected) in
+        [(None, &[full][..]), (Some(QUOTA_ALARM_REMEDY), &[alarm]), (Some(DISK_ALARM_REMEDY), &[alarm, full])]
+    {
+        let mut reports = cluster("abc");
+        for report in &mut reports {
+            report.problems.push(Problem::new(ProblemKind::Quota, Some(&report.member_id), "It is full."));
+            for (id, remedy) in ["a", "b"].into_iter().filter_map(|id| Some((id, remedy?))) {
+                let text = format!("NOSPACE alarm of member {id}: puts are refused.");
+                let problem = Problem::about(ProblemKind::Alarm, id, text).with_remedy(remedy);
+                report.problems.push(Problem { link: Some(NOSPACE_LINK.to_owned()), ..problem });
+            }
+        }
+        assert_eq!(headlines(&ClusterReports { reports, ..ClusterReports::default() }), expected);
     }
 }
 
