@@ -50,6 +50,16 @@ impl Process {
         self.read("comm").trim_end().to_owned()
     }
 
+    /// Whether one of its threads runs or is held up: it waits for a CPU or a disk, or is suspended.
+    pub(super) fn is_busy(self) -> bool {
+        let threads = paths::entries(&self.path("task")).into_iter();
+        let mut threads =
+            threads.filter_map(|path| paths::name_of(&path).parse().ok().map(|pid| Self { pid }));
+        threads.any(|thread| {
+            thread.status("State").first().is_some_and(|state| ["R", "D", "T"].contains(&state.as_str()))
+        })
+    }
+
     /// Returns the path of its program, without links. A process that has exited has none.
     pub(super) fn program(self) -> Option<PathBuf> {
         fs::read_link(self.path("exe")).ok()

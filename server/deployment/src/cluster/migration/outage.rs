@@ -67,8 +67,12 @@ impl Outage {
             ));
         }
         if self.length > HARMLESS_OUTAGE {
-            let text = "In an outage of more than 10 s, Kubernetes' controllers restart, and Patroni may demote its primary. If Patroni uses this cluster, pause it first.";
-            findings.warnings.push(text.to_owned());
+            let patroni =
+                ", and Patroni may demote its primary. If Patroni uses this cluster, pause it first";
+            findings.warnings.push(format!(
+                "In an outage of more than 10 s, Kubernetes' controllers restart{}.",
+                if self.has_static_pods { "" } else { patroni }
+            ));
         }
         lines
     }

@@ -28,7 +28,7 @@ mod manifest;
 mod runtime;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, anyhow, bail};
 use kelson_migration::shadow_dir::BESIDE_MEMBER;
@@ -89,6 +89,11 @@ pub(super) struct Pod {
     is_parked: bool,
     /// The flags and the variables in the manifest.
     pub settings: ServerInvocation,
+}
+
+/// Returns when the manifest was written.
+fn installed_at() -> Option<SystemTime> {
+    std::fs::metadata(MANIFEST).and_then(|file| file.modified()).ok()
 }
 
 /// Kills the `process` of `server` unless it exits in time. It has got SIGTERM `elapsed` ago.
@@ -200,8 +205,7 @@ impl Pod {
         let pod = self.manifest.pod_name();
         let limit = if self.manifest.always_pulls() { PULL_TIMEOUT } else { CREATION_TIMEOUT };
         // Where the manifest is replaced in place, the previous pod's sandbox outlasts its container.
-        let replaced_at = std::fs::metadata(MANIFEST).and_then(|file| file.modified()).ok();
-        let replaced_at = replaced_at.filter(|_| Self::api_server() == ApiServer::Remote);
+        let replaced_at = installed_at().filter(|_| Self::api_server() == ApiServer::Remote);
         !self.is_parked
             && Sandboxes::list().is_ok_and(|sandboxes| sandboxes.has_failed(&pod, limit, replaced_at))
     }
@@ -415,7 +419,7 @@ impl Pod {
     /// Returns the last line that a container of the pod has logged, or why the pod has no container.
     pub(super) fn last_log_line(&self) -> anyhow::Result<String> {
         if Sandboxes::list().is_ok_and(|sandboxes| sandboxes.lacks_container(&self.manifest.pod_name())) {
-            return Ok(kubelet::last_error().unwrap_or_else(|| {
+            return Ok(kubelet::last_error(installed_at()).unwrap_or_else(|| {
                 "none, because the runtime has started no container; see the kubelet's log".to_owned()
             }));
         }

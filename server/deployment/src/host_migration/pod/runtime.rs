@@ -6,6 +6,7 @@ use anyhow::Context;
 use serde_json::Value;
 use time::OffsetDateTime;
 
+use super::kubelet;
 use super::manifest::{Manifest, PodName};
 use crate::host_migration::system::run;
 
@@ -66,7 +67,7 @@ impl Sandboxes {
     }
 
     /// Whether the newest container of `pod` has exited or has failed to start, or none has started within
-    /// `limit`. A sandbox from before `replaced_at` does not count.
+    /// `limit` although the kubelet has tried or is idle. A sandbox from before `replaced_at` does not count.
     pub(super) fn has_failed(&self, pod: &PodName, limit: Duration, replaced_at: Option<SystemTime>) -> bool {
         let created_at = |id: &str| {
             let sandbox = self.all.iter().find(|sandbox| sandbox["id"] == id)?;
@@ -76,7 +77,12 @@ impl Sandboxes {
         let mut sandboxes = self.of(pod).into_iter().filter(|id| created_at(id) >= replaced_at);
         sandboxes.any(|id| match newest_container(id) {
             Ok(Some(state)) if state != CREATED => state == "CONTAINER_EXITED",
-            Ok(_) => created_at(id).is_some_and(|time| OffsetDateTime::now_utc() >= time + limit),
+            Ok(_) => {
+                created_at(id).is_some_and(|time| OffsetDateTime::now_utc() >= time + limit)
+                    && (kubelet::last_error(created_at(id)).is_some() || !kubelet::is_at_work())
+                    // The container may have started during that look.
+                    && self.lacks_container(pod)
+            }
             Err(_) => false,
         })
     }

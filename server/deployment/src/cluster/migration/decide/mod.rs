@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::host_migration::protocol::{Log, Server, State};
+use crate::host_migration::protocol::{Log, Manager, Server, State};
 
 /// One member's machine.
 #[derive(Clone)]
@@ -238,6 +238,9 @@ impl Memory {
                 (Ok(State { mismatch: Some(mismatch), .. }), _) => format!("{name}: {mismatch}"),
                 _ if self.attempts.contains(&(Step::StopMismatched, *index)) => {
                     format!("{name} is stopped, because its etcd started on other data than the cluster's")
+                }
+                (Ok(State { manager: Manager::StaticPod(_), .. }), _) if *has_exited => {
+                    format!("the member of {name} has exited, or the kubelet cannot start its container")
                 }
                 _ if *has_exited => format!("the member of {name} has exited"),
                 (Ok(State { in_charge: None, .. }), _) => {
