@@ -10,6 +10,7 @@ use kelson_shared::base::escape::shell_word;
 
 use super::directory::Directory;
 use super::env_file;
+use super::names::Address;
 
 pub(crate) const FILE: &str = "cluster.env";
 
@@ -82,10 +83,11 @@ impl ClusterEnv {
             let names = ["export MEMBERS=", "export ETCDCTL_ENDPOINTS="];
             line.ends_with(['"', '\'']) && names.iter().any(|name| line.starts_with(name))
         };
+        let former = Self::read(directory)?;
         let other_lines: String = text
             .lines()
             .filter(|line| !is_list(line))
-            .map(|line| self.without_former_addresses(line) + "\n")
+            .map(|line| self.with_present_addresses(line, &former) + "\n")
             .collect();
         let members: Vec<_> =
             self.members.iter().map(|(name, address)| format!("{name}={address}")).collect();
@@ -96,20 +98,24 @@ impl ClusterEnv {
         Ok(())
     }
 
-    /// Returns `line`. If that is `M1=ADDRESS M2=ADDRESS` and so on, it loses the addresses that no member
-    /// has.
-    fn without_former_addresses(&self, line: &str) -> String {
-        let address_in = |word: &str| {
+    /// Returns `line`. If that is `M1=ADDRESS M2=ADDRESS` and so on, each address follows the member that has
+    /// it in `former`, and is dropped with that member.
+    fn with_present_addresses(&self, line: &str, former: &Self) -> String {
+        let words = line.split(' ').map(|word| {
             let (number, address) = word.strip_prefix('M')?.split_once('=')?;
-            number.parse::<u32>().ok().map(|_| address.replace(['[', ']'], ""))
-        };
-        if !line.split(' ').all(|word| address_in(word).is_some()) {
+            Some((number.parse::<u32>().ok()?, address.trim_matches(['[', ']'])))
+        });
+        let Some(words) = words.collect::<Option<Vec<_>>>() else {
             return line.to_owned();
-        }
-        let is_current = |address: String| {
-            self.members.iter().any(|(_, listed)| listed.trim_matches(['[', ']']) == address)
         };
-        line.split(' ').filter(|word| address_in(word).is_some_and(is_current)).collect::<Vec<_>>().join(" ")
+        let present = words.into_iter().filter_map(|(number, address)| {
+            let (name, _) = former.members.iter().find(|(_, own)| own.trim_matches(['[', ']']) == address)?;
+            let (_, address) = self.members.iter().find(|(own, _)| own == name)?;
+            let address = address.trim_matches(['[', ']']);
+            let address = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+            Some(format!("M{number}={}", Address::parse(&address).ok()?))
+        });
+        present.collect::<Vec<_>>().join(" ")
     }
 }
 

@@ -60,7 +60,10 @@ pub(super) fn derive(directory: &mut Directory, member: &MemberAddress, model: &
 pub(crate) fn remove(directory: &mut Directory, name: &str) -> anyhow::Result<()> {
     let mut entries = initial_cluster_entries(directory, name)?;
     entries.retain(|(listed, _)| listed != name);
-    take_out_of_cluster_env(directory, name)?;
+    let mut lists = ClusterEnv::read(directory)?;
+    lists.members.retain(|(listed, _)| listed != name);
+    drop_endpoints(&mut lists, directory, name)?;
+    lists.write_lists(directory)?;
     set_aside(directory, name)?;
     write_initial_cluster(directory, &entries)?;
     trust_log::record(directory, Change::Member { name, peer_url: None })
@@ -74,6 +77,7 @@ pub(crate) fn relocate(directory: &mut Directory, members: &[MemberAddress]) -> 
     };
     let mut entries = initial_cluster_entries(directory, &first.name)?;
     let common_names = server_names::shared_by(directory, &directory.members()?)?;
+    let mut lists = ClusterEnv::read(directory)?;
     let mut moves = Vec::new();
     for member in members {
         let name = &member.name;
@@ -84,9 +88,11 @@ pub(crate) fn relocate(directory: &mut Directory, members: &[MemberAddress]) -> 
             true => server_names::shared_by(directory, std::slice::from_ref(name))?,
             false => common_names.clone(),
         };
-        take_out_of_cluster_env(directory, name)?;
+        drop_endpoints(&mut lists, directory, name)?;
+        list(&mut lists, member);
         moves.push((member, text, names, set_aside(directory, name)?));
     }
+    lists.write_lists(directory)?;
     for (member, text, names, removed_path) in moves {
         check_compatible_with_others(directory, member)?;
         issue_certificates(directory, member, &names)?;
@@ -232,16 +238,20 @@ fn enter(
     trust_log::record(directory, Change::Member { name, peer_url: Some(&peer_url) })?;
 
     let mut lists = ClusterEnv::read(directory)?;
-    // ssh takes an IPv6 address without its brackets.
-    let address = member.address.to_string().replace(['[', ']'], "");
-    lists.members.retain(|(listed, _)| listed != name);
-    lists.members.push((name.clone(), address));
+    list(&mut lists, member);
     if let Some(endpoint) = endpoint(&variables) {
         lists.endpoints.retain(|listed| *listed != endpoint);
         lists.endpoints.push(endpoint);
     }
     lists.write_lists(directory)?;
     Ok(entries)
+}
+
+/// Gives `member` its address among the members of `lists`.
+fn list(lists: &mut ClusterEnv, member: &MemberAddress) {
+    lists.members.retain(|(listed, _)| *listed != member.name);
+    // ssh takes an IPv6 address without its brackets.
+    lists.members.push((member.name.clone(), member.address.to_string().replace(['[', ']'], "")));
 }
 
 /// Returns the client URL of a member with `variables`, unless it advertises none.
@@ -253,8 +263,8 @@ pub(super) fn endpoint(variables: &Variables) -> Option<String> {
     best_url.map(Url::to_string)
 }
 
-/// Plans to take the member `name` and its endpoints out of `cluster.env`.
-fn take_out_of_cluster_env(directory: &mut Directory, name: &str) -> anyhow::Result<()> {
+/// Takes the endpoints of the member `name` out of `lists`.
+fn drop_endpoints(lists: &mut ClusterEnv, directory: &Directory, name: &str) -> anyhow::Result<()> {
     let variables = settings::of_member(directory, name)?;
     let listed_urls = environment::listed_peers(&variables)
         .filter(|(listed, _)| *listed == name)
@@ -263,13 +273,11 @@ fn take_out_of_cluster_env(directory: &mut Directory, name: &str) -> anyhow::Res
     let own_endpoint = endpoint(&variables);
     let defaults_to_tls = true;
     let has_own_host = |url: Url| own_urls.iter().any(|own| own.host() == url.host());
-    let mut lists = ClusterEnv::read(directory)?;
-    lists.members.retain(|(listed, _)| listed != name);
     lists.endpoints.retain(|endpoint| {
         Some(endpoint) != own_endpoint.as_ref()
             && !Url::of_endpoint(endpoint, defaults_to_tls).is_ok_and(has_own_host)
     });
-    lists.write_lists(directory)
+    Ok(())
 }
 
 /// Returns the members of the directory with the hosts of their peer URLs. A member whose settings have no
