@@ -83,21 +83,12 @@ fn carry_out(Call { options, request }: Call, start: StartChecks) -> anyhow::Res
         Request::Switch => to_value(host()?.switch_to_kelson()?),
         Request::Halt => to_value(host()?.halt()?),
         Request::Examine => to_value(halted_host()?.examine()?.log),
-        Request::Export => {
-            let host = halted_host()?;
-            let (data_dir, wal_dir) = host.directories();
-            to_value(print_file(|output| host.conversion().export(output, data_dir, wal_dir))?)
-        }
+        Request::Export => to_value(print_file(|output| halted_host()?.conversion().export(output))?),
         Request::Convert => {
-            let host = halted_host()?;
-            let (data_dir, wal_dir) = host.directories();
-            system::output(&mut host.conversion().leave(data_dir, wal_dir)?)?;
-            Ok(Value::Null)
+            to_value(system::output(&mut halted_host()?.conversion().command(&["leave"])?).map(drop)?)
         }
         Request::ConvertFromExport => {
-            let host = halted_host()?;
-            let (data_dir, wal_dir) = host.directories();
-            to_value(host.conversion().leave_with(&mut io::stdin().lock(), data_dir, wal_dir)?)
+            to_value(halted_host()?.conversion().leave_with(&mut io::stdin().lock())?)
         }
         Request::StartEtcd => to_value(host()?.start_etcd()?),
         Request::TryWrite => to_value(host()?.member()?.try_write()),
@@ -107,8 +98,8 @@ fn carry_out(Call { options, request }: Call, start: StartChecks) -> anyhow::Res
         Request::Inspect { flags, variables } => {
             to_value(check_adoption::findings_without_hashes(&flags, &variables, start))
         }
-        Request::ReadLog { data_dir, wal_dir } => {
-            to_value(conversion::read_log(&data_dir, wal_dir.as_deref())?)
+        Request::ReadLog(places) => {
+            to_value(conversion::read_log(&places.data_dir, places.wal_dir.as_deref())?)
         }
     };
     Ok(Some(reply?))

@@ -84,6 +84,10 @@ fn candidate_urls(settings: &ServerInvocation) -> Vec<Url> {
     distinct_urls
 }
 
+fn empty_read(serializable: bool) -> pb::RangeRequest {
+    pb::RangeRequest { key: "\0".into(), count_only: true, serializable, ..pb::RangeRequest::default() }
+}
+
 fn failure(status: tonic::Status) -> anyhow::Error {
     anyhow!(cause(&status))
 }
@@ -91,14 +95,8 @@ fn failure(status: tonic::Status) -> anyhow::Error {
 /// Waits until the member of `client` accepts a token from another member, for at most [`PROBE_TIMEOUT`].
 /// etcd rejects such a token until it has applied the login's log entry, instead of waiting for that entry.
 async fn wait_for_token(client: &Client) {
-    let read = pb::RangeRequest {
-        key: "\0".into(),
-        count_only: true,
-        serializable: true,
-        ..pb::RangeRequest::default()
-    };
     let retries = async {
-        while let Err(status) = client.call(client.kv().range(client.request(read.clone()))).await
+        while let Err(status) = client.call(client.kv().range(client.request(empty_read(true)))).await
             && is_about_token(status.message())
         {
             tokio::time::sleep(TOKEN_RETRY_PAUSE).await;
@@ -117,10 +115,7 @@ impl MemberClient {
         login_urls: &[String],
         id: u64,
     ) -> anyhow::Result<Self> {
-        let files = tempfile::Builder::new()
-            .prefix("kelson-login-")
-            .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
-            .tempdir()?;
+        let files = crate::durable::private_directory()?;
         let dialer = Dialer::for_grpc(&access(settings, login, files.path())?).map_err(anyhow::Error::msg)?;
         let runtime = Runtime::new().map_err(anyhow::Error::msg)?;
         let urls = candidate_urls(settings);
@@ -175,12 +170,7 @@ impl MemberClient {
         if status.leader == 0 {
             bail!("it has no leader");
         }
-        let read = pb::RangeRequest {
-            key: "\0".into(),
-            count_only: true,
-            serializable: status.is_learner,
-            ..pb::RangeRequest::default()
-        };
+        let read = empty_read(status.is_learner);
         self.runtime.block_on(client.call(client.kv().range(client.request(read)))).map_err(failure)?;
         Ok(Status {
             version: status.version.clone(),

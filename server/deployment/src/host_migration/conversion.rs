@@ -13,11 +13,12 @@ use kelson_shared::data::owner::follow_member;
 use kelson_storage::member::MemberRecord;
 
 use super::inspection::ask_child;
-use super::invocation::{ServerInvocation, variable_of};
+use super::invocation::ServerInvocation;
 use super::paths::ENVIRONMENT_FILE;
 use super::process::Process;
-use super::protocol::{Examination, Findings, Listed, Log, Request, Roster};
+use super::protocol::{Directories, Examination, Findings, Listed, Log, Request, Roster};
 use super::system;
+use crate::setup::settings::variable_of;
 
 pub(super) const QUOTA: &str = "quota-backend-bytes";
 
@@ -31,6 +32,8 @@ pub(super) fn has_etcd_database(directory: &Path) -> bool {
 pub(super) struct Conversion {
     variables: Vec<(String, String)>,
     arguments: Vec<String>,
+    /// Where the member is converted.
+    directories: Directories,
 }
 
 impl Conversion {
@@ -39,8 +42,13 @@ impl Conversion {
     ///
     /// `settings` must come from root's files, because root runs the key command. A process can rewrite its
     /// own settings.
-    pub(super) fn new(settings: &ServerInvocation, needs_keys: bool, arguments: Vec<String>) -> Self {
-        let mut conversion = Self { variables: Vec::new(), arguments };
+    pub(super) fn new(
+        settings: &ServerInvocation,
+        needs_keys: bool,
+        arguments: Vec<String>,
+        directories: Directories,
+    ) -> Self {
+        let mut conversion = Self { variables: Vec::new(), arguments, directories };
         if own_variable(QUOTA).is_none() {
             conversion.set_quota(settings.setting(QUOTA));
         }
@@ -67,32 +75,23 @@ impl Conversion {
     }
 
     fn program(&self) -> anyhow::Result<Command> {
-        let mut program = system::own_program()?;
+        let mut program = Command::new(system::own_path()?);
         program.envs(self.variables.iter().cloned());
         Ok(program)
     }
 
-    /// Returns the command that runs `kelson WORDS` on a member's directories.
-    fn command(&self, words: &[&str], data_dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<Command> {
+    /// Returns the command that runs `kelson WORDS` on the member's directories.
+    pub(super) fn command(&self, words: &[&str]) -> anyhow::Result<Command> {
+        let Directories { data_dir, wal_dir } = &self.directories;
         let mut command = self.program()?;
         command.args(words).arg("--data-dir").arg(data_dir);
-        command.arg("--wal-dir").arg(wal_dir.unwrap_or(Path::new(""))).args(&self.arguments);
+        command.arg("--wal-dir").arg(wal_dir.as_deref().unwrap_or(Path::new(""))).args(&self.arguments);
         Ok(command)
     }
 
-    /// Returns the command that converts the member's own data.
-    pub(super) fn leave(&self, data_dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<Command> {
-        self.command(&["leave"], data_dir, wal_dir)
-    }
-
     /// Converts the member from `snapshot`.
-    pub(super) fn leave_with(
-        &self,
-        snapshot: &mut dyn Read,
-        data_dir: &Path,
-        wal_dir: Option<&Path>,
-    ) -> anyhow::Result<()> {
-        let mut command = self.command(&["leave", "-"], data_dir, wal_dir)?;
+    pub(super) fn leave_with(&self, snapshot: &mut dyn Read) -> anyhow::Result<()> {
+        let mut command = self.command(&["leave", "-"])?;
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         // The command says why it has stopped reading, and refuses a snapshot that is cut off.
         let _ = io::copy(snapshot, &mut child.stdin.take().expect("piped"));
@@ -104,29 +103,21 @@ impl Conversion {
     }
 
     /// Writes a snapshot of the member's whole log to `output`.
-    pub(super) fn export(
-        &self,
-        output: &mut dyn Write,
-        data_dir: &Path,
-        wal_dir: Option<&Path>,
-    ) -> anyhow::Result<()> {
+    pub(super) fn export(&self, output: &mut dyn Write) -> anyhow::Result<()> {
         // The checks have found space for it only on this file system.
-        let scratch = data_dir.join("export.tmp");
+        let scratch = self.directories.data_dir.join("export.tmp");
         system::remove(&scratch)?;
-        system::create_directory(&scratch, 0o700)?;
+        crate::durable::create_directory(&scratch, 0o700, 0o755)?;
         let path = scratch.join("newest.db");
         let words = ["snapshot", "export", &path.to_string_lossy()];
-        let file = system::output(&mut self.command(&words, data_dir, wal_dir)?)
-            .and_then(|_| Ok(File::open(&path)?));
+        let file = system::output(&mut self.command(&words)?).and_then(|_| Ok(File::open(&path)?));
         system::remove(&scratch)?;
         io::copy(&mut file?, output).map(drop).context("cannot send the export")
     }
 
     /// Reads the log of the stopped member. It fails if `kelson leave` would refuse that member.
-    pub(super) fn examine(&self, data_dir: &Path, wal_dir: Option<&Path>) -> anyhow::Result<Examination> {
-        let request =
-            Request::ReadLog { data_dir: data_dir.to_owned(), wal_dir: wal_dir.map(Path::to_owned) };
-        ask_child(self.program()?, request)
+    pub(super) fn examine(&self) -> anyhow::Result<Examination> {
+        ask_child(self.program()?, Request::ReadLog(self.directories.clone()))
     }
 
     /// Checks that `kelson leave` accepts its arguments, and gets the keys that `kelson` runs with.

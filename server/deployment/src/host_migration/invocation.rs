@@ -15,7 +15,7 @@ use kelson_shared::config::urls::Url;
 use super::paths::{self, ENVIRONMENT_FILE};
 use super::process::Process;
 use crate::setup::env_file::{self, Variables, quote};
-use crate::setup::settings::{self, split_off_flag};
+use crate::setup::settings::{self, split_off_flag, variable_of};
 
 /// Most bytes of a configuration file that are read. A member refuses a larger one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -30,11 +30,6 @@ pub(super) struct ServerInvocation {
     pub variables: Vec<(String, String)>,
     /// The directory to which other paths are relative.
     pub directory: PathBuf,
-}
-
-/// Returns the name of the variable for the flag `name`.
-pub(super) fn variable_of(name: &str) -> String {
-    format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
 }
 
 fn is_passed(variable: &str) -> bool {

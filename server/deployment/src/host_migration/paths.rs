@@ -82,23 +82,19 @@ fn mount_of(path: &Path) -> (PathBuf, String) {
     enclosing_mounts.max_by(|one, other| one.0.cmp(&other.0)).unwrap_or_default()
 }
 
-fn mount_point(path: &Path) -> PathBuf {
-    mount_of(path).0
-}
-
 /// Whether the file system of `path` is mounted with `noexec`.
 pub(super) fn forbids_programs(path: &Path) -> bool {
     mount_of(path).1.split(',').any(|option| option == "noexec")
 }
 
 pub(super) fn is_mount_point(path: &Path) -> bool {
-    mount_point(path) == resolve(path)
+    mount_of(path).0 == resolve(path)
 }
 
 /// Whether `one` can be renamed to `other`, which needs both the same device and the same mount.
 pub(super) fn can_rename(one: &Path, other: &Path) -> bool {
     let device = |path| existing_ancestor(path).metadata().ok().map(|file| file.dev());
-    device(one) == device(other) && mount_point(one) == mount_point(other)
+    device(one) == device(other) && mount_of(one).0 == mount_of(other).0
 }
 
 /// Returns the bytes that are free for an ordinary user on the file system of `path`. Returns `None` if the

@@ -32,7 +32,11 @@ pub(super) struct OpenFile {
 impl Process {
     /// Returns all processes of the machine.
     pub(super) fn all() -> impl Iterator<Item = Self> {
-        let entries = paths::entries(Path::new("/proc")).into_iter();
+        Self::listed_in("/proc".into())
+    }
+
+    fn listed_in(directory: PathBuf) -> impl Iterator<Item = Self> {
+        let entries = paths::entries(&directory).into_iter();
         entries.filter_map(|path| paths::name_of(&path).parse().ok().map(|pid| Self { pid }))
     }
 
@@ -52,10 +56,7 @@ impl Process {
 
     /// Whether one of its threads runs or is held up: it waits for a CPU or a disk, or is suspended.
     pub(super) fn is_busy(self) -> bool {
-        let threads = paths::entries(&self.path("task")).into_iter();
-        let mut threads =
-            threads.filter_map(|path| paths::name_of(&path).parse().ok().map(|pid| Self { pid }));
-        threads.any(|thread| {
+        Self::listed_in(self.path("task")).any(|thread| {
             thread.status("State").first().is_some_and(|state| ["R", "D", "T"].contains(&state.as_str()))
         })
     }

@@ -116,7 +116,7 @@ pub(crate) enum Request {
     Inspect { flags: Vec<String>, variables: Vec<(String, String)> },
     /// Replies with an [`Examination`]. The agent sends this to a child process that has the environment
     /// of the member's key command.
-    ReadLog { data_dir: PathBuf, wal_dir: Option<PathBuf> },
+    ReadLog(Directories),
     /// Checks that `kelson leave` accepts these arguments and can load its keys. The agent sends this to a
     /// child process too.
     CheckLeaveArguments(Vec<String>),
@@ -132,8 +132,9 @@ pub(crate) struct Preparation {
     pub has_shadow: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) enum Server {
+    #[default]
     Etcd,
     Kelson,
 }
@@ -320,6 +321,12 @@ pub(crate) struct Findings {
 impl Findings {
     pub(crate) fn problem(&mut self, text: impl Into<String>) {
         self.problems.push(text.into());
+    }
+
+    /// Returns each finding after its kind, the gravest last.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
+        let kinds = [("note", &self.notes), ("warning", &self.warnings), ("problem", &self.problems)];
+        kinds.into_iter().flat_map(|(kind, texts)| texts.iter().map(move |text| format!("{kind}: {text}")))
     }
 }
 

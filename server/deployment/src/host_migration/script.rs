@@ -13,7 +13,7 @@ use kelson_shared::base::key_text::printable;
 
 use super::conversion::{Conversion, has_etcd_database};
 use super::invocation::ServerInvocation;
-use super::protocol::Findings;
+use super::protocol::{Directories, Findings};
 use super::service::{Form, Service};
 use super::unit::{Unit, is_name_for_etcd};
 use crate::setup::settings::CONFIG_DIRECTORY;
@@ -37,6 +37,8 @@ struct Options {
 
 /// Why a command ends without having done its work.
 enum Stop {
+    /// There is no work to do, as this last line says.
+    Early(String),
     /// The checks have found problems, which are printed.
     Refused,
     /// A change has failed.
@@ -52,13 +54,14 @@ impl From<anyhow::Error> for Stop {
 /// Runs the command in `words`.
 pub fn main(words: &[String]) -> ExitCode {
     let outcome = match parse(words) {
-        Ok(options) => run(&options).map_err(|stop| match stop {
-            Stop::Refused => "Nothing was changed.".to_owned(),
-            Stop::Incomplete(cause) => format!(
+        Ok(options) => run(&options).or_else(|stop| match stop {
+            Stop::Early(line) => Ok(line),
+            Stop::Refused => Err("Nothing was changed.".to_owned()),
+            Stop::Incomplete(cause) => Err(format!(
                 "{}\nkelson-move: {} is incomplete. Correct the cause, and run the command again.",
                 printable(&format!("{cause:#}")),
                 options.action
-            ),
+            )),
         }),
         Err(mistake) => {
             say(&format!("kelson-move: {}; see --help\n", printable(&mistake)));
@@ -152,17 +155,16 @@ fn run(options: &Options) -> Result<String, Stop> {
 impl Run<'_> {
     /// Prints the findings so far, and fails if one is a problem.
     fn report(&mut self) -> Result<(), Stop> {
-        let Findings { problems, warnings, notes } = std::mem::take(&mut self.findings);
-        for (label, texts) in [("note", &notes), ("warning", &warnings), ("problem", &problems)] {
-            texts.iter().for_each(|text| say(&format!("{label}: {}\n", printable(text))));
-        }
-        if problems.is_empty() { Ok(()) } else { Err(Stop::Refused) }
+        let findings = std::mem::take(&mut self.findings);
+        findings.lines().for_each(|line| say(&format!("{}\n", printable(&line))));
+        if findings.problems.is_empty() { Ok(()) } else { Err(Stop::Refused) }
     }
 
-    /// Ends the checks. Returns the last line of a run with `--check`, which would carry out `plan`.
-    fn finish_checks(&mut self, plan: &str) -> Result<Option<String>, Stop> {
+    /// Ends the checks, and a run with `--check`, which would carry out `plan`.
+    fn finish_checks(&mut self, plan: &str) -> Result<(), Stop> {
         self.report()?;
-        Ok(self.options.only_checks.then(|| format!("The checks passed. Without --check, this {plan}.")))
+        let line = format!("The checks passed. Without --check, this {plan}.");
+        if self.options.only_checks { Err(Stop::Early(line)) } else { Ok(()) }
     }
 
     fn migrate_to_kelson(mut self) -> Result<String, Stop> {
@@ -207,9 +209,7 @@ impl Run<'_> {
                 format!("stops {name}.service, moves the data from {from} to {to}, and starts kelson.service")
             }
         };
-        if let Some(line) = self.finish_checks(&plan)? {
-            return Ok(line);
-        }
+        self.finish_checks(&plan)?;
         service.disable_kelson()?;
         if let Some(mut setup) = setup {
             if is_in_place {
@@ -224,13 +224,13 @@ impl Run<'_> {
             .to_owned())
     }
 
-    /// Makes the checks of both commands of the rollback. Returns the last line if etcd runs already.
-    fn check_way_back(&mut self) -> Result<Option<String>, Stop> {
+    /// Makes the checks of both commands of the rollback. Ends the run if etcd runs already.
+    fn check_way_back(&mut self) -> Result<Service, Stop> {
         let service = self.service.clone();
         service.check_origin(&mut self.findings);
         service.check_data_can_move(&mut self.findings);
         if service.etcd.process().is_none() {
-            return Ok(None);
+            return Ok(service);
         }
         let name = &service.etcd.name;
         if service.kelson.process().is_some() {
@@ -247,14 +247,11 @@ impl Run<'_> {
         if !self.options.only_checks && service.etcd.is_blocked() {
             service.unblock_etcd(service.keeps_user())?;
         }
-        Ok(Some("This member already runs etcd.".to_owned()))
+        Err(Stop::Early("This member already runs etcd.".to_owned()))
     }
 
     fn convert_for_etcd(mut self) -> Result<String, Stop> {
-        if let Some(line) = self.check_way_back()? {
-            return Ok(line);
-        }
-        let service = self.service.clone();
+        let service = self.check_way_back()?;
         // A member that has not adopted the data needs no keys.
         let needs_keys =
             !has_etcd_database(&service.kelson_dir) || service.kelson_dir.join("member/left").exists();
@@ -262,6 +259,7 @@ impl Run<'_> {
             &ServerInvocation::of_environment_file(),
             needs_keys,
             self.options.leave_arguments.clone(),
+            Directories { data_dir: service.etcd_dir.clone(), wal_dir: service.wal_dir.clone() },
         );
         service.check_exit(&conversion, &mut self.findings);
         let [from, to] = [&service.kelson_dir, &service.etcd_dir].map(|directory| directory.display());
@@ -271,12 +269,10 @@ impl Run<'_> {
                 format!("stops kelson.service, moves the data from {from} to {to}, and converts it for etcd")
             }
         };
-        if let Some(line) = self.finish_checks(&plan)? {
-            return Ok(line);
-        }
+        self.finish_checks(&plan)?;
         service.halt()?;
         service.return_data()?;
-        match conversion.leave(&service.etcd_dir, service.wal_dir.as_deref())?.status() {
+        match conversion.command(&["leave"])?.status() {
             Ok(status) if status.success() => {
                 Ok("Once all members have printed the same cluster id, run kelson-move start-etcd on each."
                     .to_owned())
@@ -286,10 +282,7 @@ impl Run<'_> {
     }
 
     fn start_etcd(mut self) -> Result<String, Stop> {
-        if let Some(line) = self.check_way_back()? {
-            return Ok(line);
-        }
-        let service = self.service.clone();
+        let service = self.check_way_back()?;
         let (name, directory) = (&service.etcd.name, service.etcd_dir.display());
         if service.kelson.process().is_some() || !has_etcd_database(&service.etcd_dir) {
             self.findings.problem(format!(
@@ -304,9 +297,7 @@ impl Run<'_> {
             "gives the data to the user {}, and starts {name}.service",
             user.as_deref().unwrap_or("root")
         );
-        if let Some(line) = self.finish_checks(&plan)? {
-            return Ok(line);
-        }
+        self.finish_checks(&plan)?;
         service.start_etcd(service.keeps_user())?;
         Ok(format!("etcd is starting. To follow its log, run: journalctl --unit {name} --follow"))
     }

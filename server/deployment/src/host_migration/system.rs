@@ -1,11 +1,9 @@
 //! Runs other programs, and writes files durably.
 
-use std::fs::{self, File, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context, bail};
 use tokio::time::Instant;
@@ -14,11 +12,6 @@ use crate::durable;
 
 /// Pause between two looks at a process that is to exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Returns a command that runs this program.
-pub(super) fn own_program() -> anyhow::Result<Command> {
-    Ok(Command::new(own_path()?))
-}
 
 /// Returns the path of this program.
 pub(super) fn own_path() -> anyhow::Result<std::path::PathBuf> {
@@ -59,20 +52,10 @@ pub(super) fn write_file(
     let path = path.as_ref();
     let write = || {
         let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        create_directory(directory, 0o755)?;
+        durable::create_directory(directory, 0o755, 0o755)?;
         durable::replace(path, mode, contents.as_ref())
     };
     write().with_context(|| format!("cannot write {}", path.display()))
-}
-
-/// Creates the directory `path` with `mode`, whatever the umask is, unless it exists.
-pub(super) fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
-    if path.exists() {
-        return Ok(());
-    }
-    path.parent().map_or(Ok(()), |parent| create_directory(parent, 0o755))?;
-    fs::create_dir(path)?;
-    fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 /// Deletes the file or the directory at `path` durably, if it exists.
@@ -83,7 +66,7 @@ pub(super) fn remove(path: impl AsRef<Path>) -> anyhow::Result<()> {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         _ => fs::remove_file(path),
     };
-    let sync = |()| File::open(path.parent().unwrap_or(path))?.sync_all();
+    let sync = |()| durable::sync(path.parent().unwrap_or(path));
     removal.and_then(sync).with_context(|| format!("cannot delete {}", path.display()))
 }
 

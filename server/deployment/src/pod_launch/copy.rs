@@ -9,15 +9,15 @@
 //! completes the file. If the copy replaces the member's own, outdated file, that file's list and role stay.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use kelson_shared::config::inheritance::{self, FILE_BYTES_MAX, Offer};
 
-use crate::durable;
+use crate::durable::{self, sync};
 use crate::setup::directory::MEMBER_SETTINGS;
 use crate::setup::env_file::{self, Variables};
 use crate::setup::environment::CLUSTER_STATE;
@@ -212,16 +212,7 @@ fn set_aside<'a>(directory: &Path, names: impl Iterator<Item = &'a str>) -> io::
 
 /// Durably creates `directory` and its missing parents, for their owner alone.
 fn create_private(directory: &Path) -> io::Result<()> {
-    let Some(parent) = directory.parent().filter(|_| !directory.is_dir()) else {
-        return Ok(());
-    };
-    create_private(parent)?;
-    DirBuilder::new().mode(0o700).create(directory)?;
-    sync(parent)
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    durable::create_directory(directory, 0o700, 0o700)
 }
 
 #[cfg(test)]

@@ -44,6 +44,14 @@ pub(super) struct Pair {
     pub certificate: String,
 }
 
+impl Pair {
+    /// Plans `STEM.key`, and then `STEM.crt`.
+    pub(super) fn put(self, directory: &mut Directory, stem: &str) {
+        directory.put(&format!("{stem}.key"), self.key);
+        directory.put(&format!("{stem}.crt"), self.certificate);
+    }
+}
+
 /// A CA with its private key.
 pub(super) struct Authority {
     pub certificate: Certificate,

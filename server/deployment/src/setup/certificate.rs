@@ -182,19 +182,16 @@ impl Certificate {
         })
     }
 
-    /// Returns the identifier of the issuer's key, if the certificate states one.
-    fn issuer_key_id(&self) -> Option<Vec<u8>> {
-        self.parsed().extensions().iter().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0.to_vec()),
-            _ => None,
-        })
-    }
-
     /// Whether the certificate names `ca` as its issuer. The CAs of all clusters have the same names, so the
     /// identifier of the key counts too.
     pub(super) fn names_issuer(&self, ca: &Self) -> bool {
-        let ids = self.issuer_key_id().zip(ca.key_id());
-        self.parsed().issuer().as_raw() == ca.parsed().subject().as_raw()
+        let parsed = self.parsed();
+        let named_id = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0),
+            _ => None,
+        });
+        let ids = named_id.zip(ca.key_id());
+        parsed.issuer().as_raw() == ca.parsed().subject().as_raw()
             && ids.is_none_or(|(named, actual)| named == actual)
     }
 

@@ -122,13 +122,8 @@ fn list(root: &str, output: &mut dyn Write) -> Result<(), CommandError> {
             Err(error) => errors.push(format!("{error:#}")),
         }
     }
-    let rows: Vec<_> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
-    let column_width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let file_width = column_width(0);
-    let date_width = column_width(1);
-    for [file, date, names] in rows {
-        writeln!(output, "{file:file_width$}  {date:date_width$}  {names}")?;
-    }
+    let rows = rows.into_iter().map(|row| row.map(|cell| printable(&cell)));
+    super::table(rows).iter().try_for_each(|line| writeln!(output, "{line}"))?;
     if revocation_list.count() > 0 {
         writeln!(output, "\nRevoked certificates in {}: {}.", revocation::FILE, revocation_list.count())?;
     }
@@ -237,15 +232,8 @@ fn rekey(
     let authority = Authority::for_issuing(&directory, CLIENT_CA)?;
     let issuance_record = Issued::read(&directory, &authority)?;
     let former = clients::named(&directory, &authority.certificate, name)?.certificate;
-    let pair = authority.rekey(&former)?;
-    let destination = directory.unused_subdirectory(&format!(".rekeyed/{name}."));
-    for (file, contents) in [(format!("{name}.key"), pair.key), (format!("{name}.crt"), pair.certificate)] {
-        // The client may have taken its key away.
-        if directory.has(&file) {
-            directory.relocate_file(&file, &format!("{destination}/{file}"))?;
-        }
-        directory.create(&file, contents);
-    }
+    directory.relocate_pair(name, &directory.unused_subdirectory(&format!(".rekeyed/{name}.")))?;
+    authority.rekey(&former)?.put(&mut directory, name);
     issuance_record.write(&mut directory, &authority)?;
     directory.commit()?;
     let quoted_path = printable(&shell_word(path));

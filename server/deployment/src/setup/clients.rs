@@ -124,6 +124,11 @@ impl Issued {
         serde_json::from_slice(contents).ok()
     }
 
+    /// Returns the record of `directory` as it is, unless its file is missing or unusable.
+    pub(super) fn of_file(directory: &Directory) -> anyhow::Result<Option<Self>> {
+        Ok(directory.read_if_present(FILE)?.as_deref().and_then(Self::parse))
+    }
+
     /// Returns the contents of the file.
     pub(crate) fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("texts and numbers are JSON") + "\n"

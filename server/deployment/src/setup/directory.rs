@@ -81,6 +81,11 @@ impl Directory {
         Ok(Self { root: root.to_owned(), changes: Vec::new(), removals: Vec::new(), _lock: Some(lock) })
     }
 
+    /// Opens the directory at `root`, or a new one if that is missing or empty.
+    pub(crate) fn open_or_empty(root: &Path) -> anyhow::Result<Self> {
+        Self::empty(root).or_else(|_| Self::open(root))
+    }
+
     /// Returns the path of the directory itself.
     pub(crate) fn root(&self) -> &Path {
         &self.root
@@ -168,6 +173,12 @@ impl Directory {
         let mut names = self.names(TOP_LEVEL)?;
         names.retain(|name| self.is_file(&Path::new(name).join(MEMBER_SETTINGS)));
         Ok(names)
+    }
+
+    /// Returns the path of `file` at the top level, and those of the members' copies.
+    pub(super) fn with_copies(&self, file: &str) -> anyhow::Result<Vec<String>> {
+        let copies = self.members()?.into_iter().map(|member| format!("{member}/{file}"));
+        Ok([file.to_owned()].into_iter().chain(copies).collect())
     }
 
     /// Returns the sorted names in the subdirectory `path`, without the hidden ones.
@@ -297,6 +308,14 @@ impl Directory {
         Ok(())
     }
 
+    /// Plans to move `STEM.key` and `STEM.crt` into the subdirectory `place`. A client may have taken its key
+    /// away.
+    pub(super) fn relocate_pair(&mut self, stem: &str, place: &str) -> anyhow::Result<()> {
+        let mut files = vec![format!("{stem}.key"), format!("{stem}.crt")];
+        files.retain(|file| self.has(file));
+        files.iter().try_for_each(|file| self.relocate_file(file, &format!("{place}/{file}")))
+    }
+
     /// Plans to put `line` before the first line of a file of keys.
     pub(crate) fn prepend(&mut self, path: &str, line: &str) -> anyhow::Result<()> {
         let contents = format!("{line}\n{}", self.read_text(path)?);
@@ -387,10 +406,9 @@ impl Directory {
         let mut parents: Vec<_> = undo_log.iter().map(|step| parent(step.path())).collect();
         parents.sort();
         parents.dedup();
-        parents.into_iter().try_for_each(|path| {
-            let sync_result = File::open(path).and_then(|directory| directory.sync_all());
-            sync_result.map_err(|error| io_error("sync", path, error))
-        })
+        parents
+            .into_iter()
+            .try_for_each(|path| crate::durable::sync(path).map_err(|error| io_error("sync", path, error)))
     }
 }
 

@@ -7,7 +7,7 @@ use kelson_shared::config::urls::Url;
 use super::directory::{Directory, MEMBER_SETTINGS};
 use super::env_file::{self, Variables};
 use super::names::MemberAddress;
-use super::settings::{self, CONFIG_FILE, UNIT_SETTINGS, Unit};
+use super::settings::{self, CONFIG_FILE, Files, UNIT_SETTINGS, Unit};
 
 pub(crate) const INITIAL_CLUSTER: &str = "ETCD_INITIAL_CLUSTER";
 pub(crate) const CLUSTER_STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
@@ -74,6 +74,15 @@ pub(crate) fn set(directory: &mut Directory, name: &str, variable: &str, value: 
     let path = path_of(name);
     let text = with_setting(&directory.read_text(&path)?, variable, value)?;
     directory.replace(&path, text);
+    Ok(())
+}
+
+/// Gives the variable `name` its `value` in the `kelson.env` among `files`, unless it has that already.
+pub(crate) fn set_in(files: &mut Files, name: &str, value: Option<&str>) -> anyhow::Result<()> {
+    if settings::variables_in(files).get(name).map(String::as_str) != value {
+        let text = files.entry(MEMBER_SETTINGS.to_owned()).or_default();
+        *text = with_setting(&String::from_utf8_lossy(text), name, value.unwrap_or_default())?.into();
+    }
     Ok(())
 }
 

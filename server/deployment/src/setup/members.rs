@@ -41,7 +41,7 @@ pub(crate) fn add(
     let model = model.context("the cluster directory has no member whose settings could be copied")?;
     check_compatible_with_others(directory, member)?;
     let entries = initial_cluster_entries(directory, &model)?;
-    let names = [&server_names::shared_by(directory, &directory.members()?)?, further].concat();
+    let names = [&server_names::shared_by(directory, |_| true)?, further].concat();
     issue_certificates(directory, member, &names)?;
     derive(directory, member, &model)?;
     enter(directory, member, entries)?;
@@ -76,7 +76,7 @@ pub(crate) fn relocate(directory: &mut Directory, members: &[MemberAddress]) -> 
         return Ok(());
     };
     let mut entries = initial_cluster_entries(directory, &first.name)?;
-    let common_names = server_names::shared_by(directory, &directory.members()?)?;
+    let common_names = server_names::shared_by(directory, |_| true)?;
     let mut lists = ClusterEnv::read(directory)?;
     let mut moves = Vec::new();
     for member in members {
@@ -85,7 +85,7 @@ pub(crate) fn relocate(directory: &mut Directory, members: &[MemberAddress]) -> 
         let text = environment::of_moved(member, &environment::self_contained(directory, name)?, &variables)?;
         // A member whose machine `pull` has not read may have no certificate in the directory.
         let names = match directory.has(&format!("{name}/server.crt")) {
-            true => server_names::shared_by(directory, std::slice::from_ref(name))?,
+            true => server_names::shared_by(directory, |own| own == name)?,
             false => common_names.clone(),
         };
         drop_endpoints(&mut lists, directory, name)?;

@@ -50,3 +50,10 @@ use kelson_commands::common::output::CommandError;
 pub(super) fn syntax_error(error: anyhow::Error) -> CommandError {
     CommandError::Syntax(format!("{error:#}"))
 }
+
+/// Returns a line for each of `rows`, in aligned columns.
+pub(crate) fn table(rows: impl Iterator<Item = [String; 3]>) -> Vec<String> {
+    let rows = Vec::from_iter(rows);
+    let [first, second] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    rows.iter().map(|[one, two, rest]| format!("{one:first$}  {two:second$}  {rest}")).collect()
+}

@@ -43,13 +43,13 @@ pub(crate) fn replaces(wanted: &[u8], installed: &[u8]) -> bool {
     lists.is_none_or(|(wanted, installed)| wanted.covers(&installed) && !installed.covers(&wanted))
 }
 
+pub(crate) fn can_sign(directory: &Directory) -> bool {
+    signer(directory).is_some()
+}
+
 fn signer(directory: &Directory) -> Option<Authority> {
     let authority = Authority::read(directory, PEER_CA).ok()?;
     authority.certificate.is_kelsons_ca().then_some(authority)
-}
-
-pub(crate) fn can_sign(directory: &Directory) -> bool {
-    signer(directory).is_some()
 }
 
 /// Plans that each member uses a list with the entries of all copies, those of the machines' lists

@@ -108,13 +108,8 @@ pub(crate) fn complete_member(directory: &mut Directory, name: &str) -> anyhow::
                 if kind == "peer" {
                     authority.issue_peer(directory, &member)?;
                 } else {
-                    let mut others = directory.members()?;
-                    others.retain(|other| other != name);
-                    authority.issue_server(
-                        directory,
-                        &member,
-                        &server_names::shared_by(directory, &others)?,
-                    )?;
+                    let names = server_names::shared_by(directory, |other| other != name)?;
+                    authority.issue_server(directory, &member, &names)?;
                 }
             }
             _ => continue,

@@ -39,7 +39,7 @@ impl Revoked {
     /// Reads the list. If the directory's own copy is missing, a member's takes its place. It is empty if
     /// there is none.
     pub(super) fn read(directory: &Directory) -> anyhow::Result<Self> {
-        let Some(path) = paths(directory)?.into_iter().find(|path| directory.has(path)) else {
+        let Some(path) = directory.with_copies(FILE)?.into_iter().find(|path| directory.has(path)) else {
             return Ok(Self::default());
         };
         Self::parse(&directory.read(&path)?)
@@ -153,16 +153,10 @@ pub(crate) fn issue_time(head: &[u8]) -> Option<OffsetDateTime> {
     ASN1Time::from_der(rest).ok().map(|(_, time)| time.to_datetime())
 }
 
-/// Returns the path of the directory's list, and those of the members' copies.
-fn paths(directory: &Directory) -> anyhow::Result<Vec<String>> {
-    let copies = directory.members()?.into_iter().map(|member| format!("{member}/{FILE}"));
-    Ok([FILE.to_owned()].into_iter().chain(copies).collect())
-}
-
 /// Plans to give each member a copy of the directory's list.
 pub(super) fn copy_to_members(directory: &mut Directory) -> anyhow::Result<()> {
     let list = directory.read(FILE)?;
-    for path in paths(directory)? {
+    for path in directory.with_copies(FILE)? {
         directory.put(&path, list.as_slice());
     }
     Ok(())
@@ -182,7 +176,7 @@ pub(super) fn signer(directory: &Directory) -> Option<Authority> {
 pub(super) fn restore_logged(directory: &mut Directory) -> anyhow::Result<bool> {
     let serials: Vec<_> = contradictions::logged_revocations(directory)?.into_keys().collect();
     let mut copies = Vec::new();
-    for path in paths(directory)? {
+    for path in directory.with_copies(FILE)? {
         let contents = directory.read_if_present(&path)?;
         copies.push(contents.and_then(|der| Revoked::parse(&der)).unwrap_or_default());
     }
@@ -236,12 +230,11 @@ pub(super) fn revoke(directory: &mut Directory, name: &str) -> anyhow::Result<Re
         trust_log::record(directory, Change::Revocation { client: &bounded(&common_name) })?;
     }
     plan_crl_setting(directory)?;
-    set_aside(directory, name, &matching_clients)?;
+    let place = directory.unused_subdirectory(&format!(".revoked/{name}."));
+    matching_clients.iter().try_for_each(|client| directory.relocate_pair(&client.stem, &place))?;
     // The commands authenticate with this client's files, so the client gets a new key immediately.
     if let Some(Client { stem, certificate }) = workstation_client {
-        let pair = authority.rekey(certificate)?;
-        directory.create(&format!("{stem}.key"), pair.key);
-        directory.create(&format!("{stem}.crt"), pair.certificate);
+        authority.rekey(certificate)?.put(directory, stem);
     }
     let incomplete_until = issuance_record.incomplete_until();
     issuance_record.write(directory, &authority)?;
@@ -338,20 +331,6 @@ fn plan_crl_setting(directory: &mut Directory) -> anyhow::Result<()> {
             );
         }
         environment::set(directory, &member, variable, value)?;
-    }
-    Ok(())
-}
-
-/// Plans to move the files of `clients` to the first free `.revoked/NAME.N`.
-fn set_aside(directory: &mut Directory, name: &str, clients: &[Client]) -> anyhow::Result<()> {
-    let destination = directory.unused_subdirectory(&format!(".revoked/{name}."));
-    for Client { stem, .. } in clients {
-        for file in [format!("{stem}.key"), format!("{stem}.crt")] {
-            // The client may have taken its key away.
-            if directory.has(&file) {
-                directory.relocate_file(&file, &format!("{destination}/{file}"))?;
-            }
-        }
     }
     Ok(())
 }

@@ -49,10 +49,13 @@ impl ServerNames {
     }
 }
 
-/// Returns the names that the server certificates of all `members` have besides their own addresses.
-pub(super) fn shared_by(directory: &Directory, members: &[String]) -> anyhow::Result<Vec<Address>> {
+/// Returns the names that the server certificates of all `chosen` members have besides their own addresses.
+pub(super) fn shared_by(
+    directory: &Directory,
+    chosen: impl Fn(&str) -> bool,
+) -> anyhow::Result<Vec<Address>> {
     let mut shared_names: Option<Vec<Address>> = None;
-    for member in members {
+    for member in directory.members()?.iter().filter(|member| chosen(member)) {
         let peer_urls = settings::of_member(directory, member)?.remove(PEER_URLS).unwrap_or_default();
         // A directory for a CA of the user's own may lack the file.
         let chain = Certificate::read_any(directory, &format!("{member}/server.crt"))?;

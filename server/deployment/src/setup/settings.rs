@@ -205,8 +205,13 @@ fn describe(ending: Ending) -> anyhow::Error {
 }
 
 /// Returns the name of the flag for which `variable` stands.
-fn flag_of(variable: &str) -> Option<String> {
+pub(crate) fn flag_of(variable: &str) -> Option<String> {
     Some(variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"))
+}
+
+/// Returns the name of the variable for the flag `name`.
+pub(crate) fn variable_of(name: &str) -> String {
+    format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
 }
 
 /// Returns the last value of the flag `name` in `words`, and the other words.

@@ -1,10 +1,8 @@
 //! `trust.log`: the changes that commands have made to a member's directory, one in each line.
 //!
 //! The lines reach the machine together with their changes. A line that a machine has and a directory lacks
-//! shows that the directory is an outdated copy. Edits by hand are not logged, so a checkout that is never
-//! committed back stays usable.
-//!
-//! Lines are only appended.   No line has a secret.
+//! shows that the directory is an older copy. Whether it may deploy a setting or a plain file is left to
+//! the record of deployments. Lines are only appended, and no line has a secret.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -310,8 +310,9 @@ impl Host {
     /// Returns the conversion of the member. It gets the keys also if the member was converted already,
     /// because Kelson's kept files are read again.
     pub(super) fn conversion(&self) -> Conversion {
-        let has_kelsons_files = self.trace() == Trace::Data;
-        let mut conversion = Conversion::new(&self.kelsons_settings(), has_kelsons_files, Vec::new());
+        let needs_keys = self.trace() == Trace::Data;
+        let directories = Directories { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone() };
+        let mut conversion = Conversion::new(&self.kelsons_settings(), needs_keys, Vec::new(), directories);
         conversion.set_quota(self.etcds_quota());
         conversion
     }
@@ -338,13 +339,8 @@ impl Host {
         }
     }
 
-    /// Returns the data directory, and the WAL's directory if that is a separate one.
-    pub(super) fn directories(&self) -> (&Path, Option<&Path>) {
-        (&self.data_dir, self.wal_dir.as_deref())
-    }
-
     pub(super) fn examine(&self) -> anyhow::Result<Examination> {
-        self.conversion().examine(&self.data_dir, self.wal_dir.as_deref())
+        self.conversion().examine()
     }
 
     pub(super) fn start_etcd(&self) -> anyhow::Result<()> {

@@ -198,17 +198,11 @@ impl Service {
     fn check_own_user(&self, etcd: Process, setup: &Setup, findings: &mut Findings) {
         let account = kelson_account();
         let UsedFiles { logs, output_directories, .. } = &setup.used_files;
-        for path in logs.iter().filter(|path| !account.may("-w", path)) {
-            findings.problem(format!(
-                "the user kelson cannot write to the log {}. {GRANT_ACCESS}",
-                path.display()
-            ));
-        }
-        for path in output_directories.iter().filter(|path| !self.moves(path) && !account.may("-w", path)) {
-            findings.problem(format!(
-                "the user kelson cannot create files in {}. {GRANT_ACCESS}",
-                path.display()
-            ));
+        let logs = logs.iter().map(|path| (path, "write to the log"));
+        let outputs =
+            output_directories.iter().filter(|path| !self.moves(path)).map(|path| (path, "create files in"));
+        for (path, verb) in logs.chain(outputs).filter(|(path, _)| !account.may("-w", path)) {
+            findings.problem(format!("the user kelson cannot {verb} {}. {GRANT_ACCESS}", path.display()));
         }
         for path in setup.used_files.written().chain(&self.wal_dir) {
             self.check_visible(path, findings);

@@ -27,6 +27,7 @@ use super::protocol::Findings;
 use super::system;
 use super::unit::{self, KELSON, Unit};
 use crate::drop_ins::INHERITED as DROP_IN;
+use crate::durable;
 use crate::setup::env_file::quote;
 use crate::setup::settings::DEFAULT_DATA_DIR;
 
@@ -309,7 +310,7 @@ fn member_copies(directory: &Path) -> Vec<PathBuf> {
 /// Renames the member and the copies beside it. A leftover of the same name in `to` is kept, with a number.
 fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
     let context = || format!("cannot move the data to {}", to.display());
-    system::create_directory(to, 0o700).with_context(context)?;
+    durable::create_directory(to, 0o700, 0o755).with_context(context)?;
     if is_same(from, to) {
         return Ok(());
     }
@@ -321,7 +322,7 @@ fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
             .arg(to.join(paths::name_of(&path)));
         system::output(&mut command).with_context(context)?;
     }
-    fs::File::open(to).and_then(|directory| directory.sync_all()).with_context(context)
+    durable::sync(to).with_context(context)
 }
 
 fn chown(words: &[&str], files: impl IntoIterator<Item = impl AsRef<OsStr>>) -> anyhow::Result<()> {

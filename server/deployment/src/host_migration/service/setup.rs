@@ -12,7 +12,7 @@ use super::files::UsedFiles;
 use super::{DROP_IN, FILES_FILE, ORIGIN_FILE, Service, UNIT_FILE, inheritance};
 use crate::drop_ins::UNITS;
 use crate::host_migration::account::Account;
-use crate::host_migration::invocation::{ServerInvocation, environment_file, variable_of};
+use crate::host_migration::invocation::{ServerInvocation, environment_file};
 use crate::host_migration::paths::{self, ENVIRONMENT_FILE};
 use crate::host_migration::protocol::Findings;
 use crate::host_migration::runnable::check_writable;
@@ -20,7 +20,7 @@ use crate::host_migration::system::{self, run};
 use crate::host_migration::unit::{self, KELSON};
 use crate::host_migration::unit_text;
 use crate::setup::env_file::quote;
-use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE};
+use crate::setup::settings::{CONFIG_DIRECTORY, DEFAULT_DATA_DIR, ETCD_USER_FILE, variable_of};
 
 /// A link to `deploy/systemd/kelson.service`, so that the crate's package has the file.
 pub(super) const UNIT: &str = include_str!("kelson.service");

@@ -9,7 +9,7 @@ use rustls_pki_types::pem::PemObject;
 use super::source::{Installation, Source, newest};
 use crate::setup::certificate::Certificate;
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::setup::environment::{self, CLUSTER_STATE, NOT_INHERITED};
+use crate::setup::environment::{CLUSTER_STATE, NOT_INHERITED, set_in};
 use crate::setup::members::{KEY_PAIRS, OWN_FILES};
 use crate::setup::revocation::Revoked;
 use crate::setup::secrets::CLUSTER_ID_FILE;
@@ -60,7 +60,7 @@ pub(super) fn plan(
     }
     // With `new`, this directory could bootstrap an empty cluster after the loss of all disks.
     if machines.iter().any(|machine| machine.cluster_id.is_some()) {
-        set_variable(&mut files, CLUSTER_STATE, Some("existing"))?;
+        set_in(&mut files, CLUSTER_STATE, Some("existing"))?;
     }
     files.remove(trust_log::FILE);
     for (file, contents) in files {
@@ -137,7 +137,7 @@ fn follow_other_members(
             && own_variables.get(name) == variables_before.get(name)
             && !NOT_INHERITED.contains(&name.as_str())
         {
-            set_variable(files, name, value.map(String::as_str))?;
+            set_in(files, name, value.map(String::as_str))?;
         }
     }
     for (file, contents) in &after.files {
@@ -163,7 +163,7 @@ fn take_missed_changes(
         let has_missed = |source: &&Source| !source.lines_about(change).without(&base.log).is_empty();
         match (change, newest(change, former, machines).filter(has_missed)) {
             (Change::Set { variable }, Some(source)) => {
-                set_variable(
+                set_in(
                     files,
                     variable,
                     settings::variables_in(&source.files).get(variable).map(String::as_str),
@@ -269,15 +269,4 @@ fn plan_unit_settings(directory: &mut Directory, name: &str, installed: &Source)
     if !text.is_empty() || directory.has(&path) {
         directory.put(&path, text);
     }
-}
-
-/// Gives the variable `name` its `value` in the `kelson.env` among `files`, unless it has that already.
-fn set_variable(files: &mut Files, name: &str, value: Option<&str>) -> anyhow::Result<()> {
-    if settings::variables_in(files).get(name).map(String::as_str) != value {
-        let contents = files.entry(MEMBER_SETTINGS.to_owned()).or_default();
-        *contents =
-            environment::with_setting(&String::from_utf8_lossy(contents), name, value.unwrap_or_default())?
-                .into();
-    }
-    Ok(())
 }

@@ -30,12 +30,14 @@ impl Copy {
         copy
     }
 
+    /// Returns a new directory, and a copy of it.
+    fn twice() -> (Self, Self) {
+        let current = Self::new();
+        (current.duplicate(), current)
+    }
+
     fn duplicate(&self) -> Self {
-        let copy = Self::empty();
-        let status =
-            std::process::Command::new("cp").arg("-R").arg(self.path().join(".")).arg(copy.path()).status();
-        assert!(status.unwrap().success());
-        copy
+        Self(testing::copy_of(self.path()))
     }
 
     fn path(&self) -> &Path {
@@ -43,7 +45,7 @@ impl Copy {
     }
 
     fn open(&self) -> Directory {
-        Directory::empty(self.path()).or_else(|_| Directory::open(self.path())).unwrap()
+        Directory::open_or_empty(self.path()).unwrap()
     }
 
     fn read(&self, file: &str) -> Vec<u8> {
@@ -113,8 +115,7 @@ fn a_current_directory_stays_as_it_is() {
 
 #[test]
 fn an_old_copy_gets_every_change_although_one_machine_has_missed_them_and_another_is_lost() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     fs::remove_file(old.path().join("archive.key")).unwrap();
     let machine_that_was_off = current.machine(2);
     let app = current.read("app.crt");
@@ -147,7 +148,7 @@ fn an_old_copy_gets_every_change_although_one_machine_has_missed_them_and_anothe
     assert_eq!(old.read("m1/server.crt"), current.read("m1/server.crt"));
     assert_eq!(old.read(".pulled/1/m1/kelson.env"), old_settings);
     assert_eq!(ClusterEnv::read(&old.open()).unwrap().endpoints.len(), 4);
-    assert!(update.notes.iter().any(|note| note.contains("CANNOT be restored")), "{:?}", update.notes);
+    assert!(update.notes.concat().contains("CANNOT be restored"), "{:?}", update.notes);
 }
 
 #[test]
@@ -174,8 +175,7 @@ fn an_edit_that_is_replaced_is_named() {
 
 #[test]
 fn a_pull_from_a_machine_without_data_hides_no_change_from_the_other_members() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     current.edit("ETCD_LOG_LEVEL", "warn");
     let mut retired = current.machine(3);
     retired.cluster_id = None;
@@ -186,8 +186,7 @@ fn a_pull_from_a_machine_without_data_hides_no_change_from_the_other_members() {
 
 #[test]
 fn a_lost_member_gets_a_change_that_no_log_has() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     old.change(|directory| environment::set(directory, "m3", "ETCD_LEADER_PRIORITY", "5").unwrap());
     current.edit("ETCD_ARCHIVE_URL", "file:///archive");
     old.pull(&[current.machine(1), current.machine(2)]);
@@ -197,17 +196,18 @@ fn a_lost_member_gets_a_change_that_no_log_has() {
 
 #[test]
 fn a_change_that_no_machine_has_got_stays_and_a_revocation_grows() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     current.run("client other");
     let other = current.read("other.crt");
     current.run("revoke other");
     current.run("renew");
     old.set("ETCD_LOG_LEVEL", "warn");
+    old.run("init --archive-url=file:///archive");
     old.run("revoke app");
     old.run("member m4=10.0.0.4");
     old.pull(&[1, 2, 3].map(|number| current.machine(number)));
     assert_eq!(old.setting("m1", "ETCD_LOG_LEVEL").as_deref(), Some("warn"));
+    assert_eq!(old.setting("m1", "ETCD_ARCHIVE_URL").as_deref(), Some("file:///archive"));
     assert_eq!(old.open().members().unwrap().len(), 4);
     assert!(
         old.is_revoked(&other)
@@ -218,8 +218,7 @@ fn a_change_that_no_machine_has_got_stays_and_a_revocation_grows() {
 
 #[test]
 fn a_removed_member_leaves_although_its_machine_still_lists_it() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     let removed_machine = current.machine(3);
     current.change(|directory| members::remove(directory, "m3").unwrap());
     old.pull(&[removed_machine, current.machine(1), current.machine(2)]);
@@ -229,8 +228,7 @@ fn a_removed_member_leaves_although_its_machine_still_lists_it() {
 
 #[test]
 fn a_revoked_root_gets_a_new_key() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     current.run("revoke root");
     old.pull(&[1, 2, 3].map(|number| current.machine(number)));
     assert!(old.is_revoked(&old.read(".pulled/1/root.crt")) && !old.is_revoked(&old.read("root.crt")));
@@ -238,17 +236,12 @@ fn a_revoked_root_gets_a_new_key() {
 
 #[test]
 fn a_directory_without_the_keys_of_the_cas_says_so_and_can_replace_them() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     let rotate = |copy: &Copy, stage| copy.change(|directory| _ = Rotation::begin(directory, stage).unwrap());
     rotate(&current, Stage::Removal);
     for copy in [Copy::empty(), old] {
-        let update = copy.pull(&[current.machine(1), current.machine(2)]);
-        assert!(
-            update.notes.iter().any(|note| note.contains("is missing peer-ca.key and client-ca.key")),
-            "{:?}",
-            update.notes
-        );
+        let notes = copy.pull(&[current.machine(1), current.machine(2)]).notes.concat();
+        assert!(notes.contains("is missing peer-ca.key and client-ca.key"), "{notes}");
         assert!(!copy.open().has("m3/peer.crt") && copy.open().has("m3/kelson.env"));
         rotate(&copy, Stage::Servers);
         let bundle = Certificate::all_in(&copy.read("m1/client-ca.crt"));
@@ -276,8 +269,7 @@ fn a_new_directory_issues_the_clients_that_the_machines_know_with_its_new_cas() 
 
 #[test]
 fn a_member_that_was_not_read_keeps_the_clusters_server_names_when_it_moves() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     let move_m3 = |copy: &Copy, member| {
         copy.change(|directory| {
             members::relocate(directory, &[MemberAddress::parse(member).unwrap()]).unwrap()
@@ -288,12 +280,14 @@ fn a_member_that_was_not_read_keeps_the_clusters_server_names_when_it_moves() {
     old.pull(&[current.machine(1)]);
     move_m3(&old, "m3=10.0.0.14");
     assert!(Certificate::first_in(&old.read("m3/server.crt")).unwrap().is_valid_for("lb.example.com"));
+    assert!(
+        String::from_utf8_lossy(&old.read("cluster.env")).contains("M1=10.0.0.1 M2=10.0.0.2 M3=10.0.0.14\n")
+    );
 }
 
 #[test]
 fn names_that_an_old_copy_catches_up_with_outdate_no_other_copy() {
-    let current = Copy::new();
-    let old = current.duplicate();
+    let (current, old) = Copy::twice();
     current.run("renew --tls-san lb.example.com");
     old.pull(&[1, 3].map(|number| current.machine(number)));
     let certificate = Certificate::first_in(&old.read("m2/server.crt")).unwrap();

@@ -61,20 +61,14 @@ pub(super) fn plan_unread_member(directory: &mut Directory, name: &str, backup: 
         let is_replaced =
             |leaf: &Certificate| bundle.iter().all(|ca| ca.is_kelsons_ca() && !leaf.names_issuer(ca));
         if !bundle.is_empty() && chain.first().is_some_and(is_replaced) {
-            for file in ["key", "crt"].map(|end| format!("{name}/{kind}.{end}")) {
-                if directory.has(&file) {
-                    directory.relocate_file(&file, &format!("{backup}/{file}"))?;
-                }
-            }
+            directory.relocate_pair(&format!("{name}/{kind}"), backup)?;
         }
     }
     let path = format!("{name}/server.crt");
     if let ([leaf], Ok(authority)) =
         (&Certificate::read_any(directory, &path)?[..], Authority::read(directory, CLIENT_CA))
     {
-        let mut others = directory.members()?;
-        others.retain(|other| other != name);
-        let mut missing_names = server_names::shared_by(directory, &others)?;
+        let mut missing_names = server_names::shared_by(directory, |other| other != name)?;
         missing_names.retain(|name| !leaf.is_valid_for(&name.to_string()));
         if !missing_names.is_empty() && authority.has_issued(leaf) {
             renewal::catch_up_with_names(directory, &authority, name, &missing_names)?;
@@ -92,7 +86,7 @@ pub(super) fn plan_revocations(
 ) -> anyhow::Result<()> {
     plan_list(directory, machines, members_before_pull, notes)?;
     revocation::restore_logged(directory)?;
-    let known = directory.read_if_present(clients::FILE)?.and_then(|contents| Issued::parse(&contents));
+    let known = Issued::of_file(directory)?;
     let mut installed = Issued::default();
     let records: Vec<_> =
         machines.iter().filter_map(|machine| Issued::parse(machine.file(clients::FILE)?)).collect();
@@ -169,10 +163,7 @@ fn complete_undelivered_revocations(
     let undelivered =
         machines.iter().fold(Log::read(directory, &member)?, |log, machine| log.without(&machine.source.log));
     let list = Revoked::read(directory)?;
-    let record = directory
-        .read_if_present(clients::FILE)?
-        .and_then(|contents| Issued::parse(&contents))
-        .unwrap_or_default();
+    let record = Issued::of_file(directory)?.unwrap_or_default();
     for name in record.common_names().collect::<BTreeSet<_>>() {
         let mut serials = record.serials_of_revoked_keys(name, |serial| list.has_serial(serial))?;
         if undelivered.changes().any(|change| change == Change::Revocation { client: &bounded(name) }) {

@@ -20,7 +20,7 @@ use anyhow::{Context, anyhow, bail};
 use kelson_shared::base::escape::hex;
 use kelson_shared::base::key_text::bounded;
 
-use super::authority::{Authority, BACKDATING, CLIENT_CA, PEER_CA, Pair, random};
+use super::authority::{Authority, BACKDATING, CLIENT_CA, PEER_CA, random};
 use super::certificate::{Certificate, now};
 use super::clients::{self, Issued};
 use super::directory::Directory;
@@ -164,11 +164,7 @@ impl Rotation {
     /// Plans a new key for `root` from the new CA, for a workstation that has no usable certificate. The
     /// members accept it once they have the new bundles.
     pub(crate) fn issue_root(&self, directory: &mut Directory) -> anyhow::Result<()> {
-        for file in ["root.key", "root.crt"] {
-            if directory.has(file) {
-                directory.relocate_file(file, &format!("{}/{file}", self.former()))?;
-            }
-        }
+        directory.relocate_pair("root", &self.former())?;
         self.new_ca(directory, CLIENT_CA)?.issue_client(directory, "root")
     }
 
@@ -250,7 +246,8 @@ impl Rotation {
     /// files may have been moved to their hosts, or be in another copy of the directory.
     pub(crate) fn client_names(&self, directory: &Directory) -> anyhow::Result<BTreeSet<String>> {
         let clients = clients::of(directory, &self.new_ca(directory, CLIENT_CA)?.certificate)?;
-        let (record, revocation_list) = (issued_record(directory)?, Revoked::read(directory)?);
+        let (record, revocation_list) =
+            (Issued::of_file(directory)?.unwrap_or_default(), Revoked::read(directory)?);
         let recorded = record.valid_names(|serial| revocation_list.has_serial(serial));
         let present = clients.iter().map(|client| bounded(client.certificate.common_name()));
         Ok(present.chain(recorded.map(bounded)).collect())
@@ -319,7 +316,7 @@ impl Rotation {
         if !directory.has(&format!("{}.crt", self.new_stem(stem))) {
             // Some TLS libraries try only the first CA of a name, so the new one gets a name of its own.
             let (_, pair) = Authority::generate(&format!("kelson-{stem}-{}", hex(&random::<4>()?)))?;
-            put_pair(directory, &self.new_stem(stem), pair);
+            pair.put(directory, &self.new_stem(stem));
         }
         let new = self.new_ca(directory, stem)?.certificate;
         for path in bundles(directory, stem)? {
@@ -366,7 +363,7 @@ impl Rotation {
             return Ok(());
         }
         // A directory that `pull` has written knows its clients only from the machines' record.
-        let record = issued_record(directory)?;
+        let record = Issued::of_file(directory)?.unwrap_or_default();
         for name in record.common_names() {
             let has_files = ["crt", "key"].iter().any(|end| directory.has(&format!("{name}.{end}")));
             if names::check_client(name).is_ok()
@@ -389,7 +386,7 @@ impl Rotation {
         let error_context = || format!("cannot replace {}.crt", directory.show(stem));
         let pair = authority.rekey(old).with_context(error_context)?;
         self.keep_pair(directory, stem)?;
-        put_pair(directory, stem, pair);
+        pair.put(directory, stem);
         Ok(())
     }
 
@@ -411,12 +408,6 @@ impl Rotation {
         Revoked::hand_over(directory, &authority)?;
         Issued::default().write(directory, &authority)
     }
-}
-
-/// Returns the directory's record of the issued certificates, which is empty if the file is unusable.
-fn issued_record(directory: &Directory) -> anyhow::Result<Issued> {
-    let contents = directory.read_if_present(clients::FILE)?;
-    Ok(contents.as_deref().and_then(Issued::parse).unwrap_or_default())
 }
 
 /// Returns the new client CA and the stage of the last line about a rotation in `log`.
@@ -490,11 +481,5 @@ fn stage_path(number: u64) -> String {
 
 /// Returns the paths of the directory's bundle for the CA `stem`, and of the members' copies.
 fn bundles(directory: &Directory, stem: &str) -> anyhow::Result<Vec<String>> {
-    let copies = directory.members()?.into_iter().map(|member| format!("{member}/{stem}.crt"));
-    Ok([format!("{stem}.crt")].into_iter().chain(copies).collect())
-}
-
-fn put_pair(directory: &mut Directory, stem: &str, Pair { key, certificate }: Pair) {
-    directory.put(&format!("{stem}.key"), key);
-    directory.put(&format!("{stem}.crt"), certificate);
+    directory.with_copies(&format!("{stem}.crt"))
 }

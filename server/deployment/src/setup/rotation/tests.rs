@@ -1,31 +1,10 @@
 //! Tests of a rotation's changes to the directory. `e2e/cluster/test_operations.py` runs rotations on
 //! members.
 
-use std::path::Path;
-
-use clap::Parser;
 use rcgen::{KeyPair, PublicKeyData};
 
 use super::*;
-use crate::setup::{certs, init};
-use kelson_commands::common::output::CommandError;
-
-#[derive(Parser)]
-enum Setup {
-    Init(init::Init),
-    #[command(subcommand)]
-    Certs(certs::Command),
-}
-
-/// Runs `kelson init` or a subcommand of `kelson certs` on the directory `root`.
-fn run(name: &str, root: &Path, rest: &[&str]) -> Result<(), CommandError> {
-    let words =
-        ["kelson"].into_iter().chain(name.split(' ')).chain(root.to_str()).chain(rest.iter().copied());
-    match Setup::try_parse_from(words).unwrap() {
-        Setup::Init(arguments) => init::run(&arguments, &mut Vec::new()),
-        Setup::Certs(command) => certs::run(&command, &mut Vec::new()),
-    }
-}
+use crate::setup::testing::{run, try_run};
 
 /// Checks that each certificate of `stems` belongs to its key, and that every bundle of its CA accepts it.
 fn assert_usable(directory: &Directory, ca: &str, stems: &[&str]) {
@@ -48,9 +27,8 @@ fn a_rotation_that_is_cut_off_between_any_two_files_ends_with_new_keys_and_keeps
         let scratch = tempfile::tempdir().unwrap();
         let (root, mut was_never_cut) = (scratch.path(), true);
         let open = || Directory::open(root).unwrap();
-        run("init", root, &["m1=10.0.0.1"]).unwrap();
-        for (command, name) in [("certs client", "app"), ("certs client", "gone"), ("certs revoke", "gone")] {
-            run(command, root, &[name]).unwrap();
+        for line in ["init m1=10.0.0.1", "client app", "client gone", "revoke gone"] {
+            run(root, line);
         }
         std::fs::copy(root.join(".revoked/gone.1/gone.crt"), root.join("gone.crt")).unwrap();
         let keys =
@@ -66,7 +44,7 @@ fn a_rotation_that_is_cut_off_between_any_two_files_ends_with_new_keys_and_keeps
             rotation.plan(&mut directory).unwrap();
             directory.commit().unwrap();
 
-            assert!(run("certs renew", root, &[]).unwrap_err().to_string().contains("being replaced"));
+            assert!(try_run(root, "renew").unwrap_err().to_string().contains("being replaced"));
             let mut directory = open();
             rotation.plan(&mut directory).unwrap();
             assert!(!directory.has_changes(), "{:?} is planned twice", rotation.stage);
@@ -100,8 +78,8 @@ fn during_the_pause_a_returned_certificate_gets_a_successor_and_a_partial_copy_i
     let scratch = tempfile::tempdir().unwrap();
     let (root, aside) = (scratch.path().join("cluster"), scratch.path().join("away.crt"));
     let open = || Directory::open(&root).unwrap();
-    run("init", &root, &["m1=10.0.0.1"]).unwrap();
-    run("certs client", &root, &["away"]).unwrap();
+    run(&root, "init m1=10.0.0.1");
+    run(&root, "client away");
     std::fs::rename(root.join("away.crt"), &aside).unwrap();
     std::fs::remove_file(root.join("away.key")).unwrap();
 
@@ -127,7 +105,7 @@ fn during_the_pause_a_returned_certificate_gets_a_successor_and_a_partial_copy_i
 #[test]
 fn an_unreadable_bundle_is_not_taken_for_one_without_other_cas() {
     let scratch = tempfile::tempdir().unwrap();
-    run("init", scratch.path(), &["m1=10.0.0.1"]).unwrap();
+    run(scratch.path(), "init m1=10.0.0.1");
     let bundle = scratch.path().join("m1/peer-ca.crt");
     std::fs::remove_file(&bundle).unwrap();
     std::fs::create_dir(&bundle).unwrap();
@@ -138,11 +116,9 @@ fn an_unreadable_bundle_is_not_taken_for_one_without_other_cas() {
 fn a_client_whose_files_have_left_the_directory_still_counts_unless_it_is_revoked() {
     let scratch = tempfile::tempdir().unwrap();
     let root = scratch.path();
-    run("init", root, &["m1=10.0.0.1"]).unwrap();
-    for name in ["app", "moved", "gone"] {
-        run("certs client", root, &[name]).unwrap();
+    for line in ["init m1=10.0.0.1", "client app", "client moved", "client gone", "revoke gone"] {
+        run(root, line);
     }
-    run("certs revoke", root, &["gone"]).unwrap();
     for file in ["moved.crt", "moved.key"] {
         std::fs::remove_file(root.join(file)).unwrap();
     }
