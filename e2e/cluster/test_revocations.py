@@ -60,7 +60,7 @@ def test_git_can_neither_hide_a_revert_nor_undo_a_revocation(lab):
     commit = f"git add -A; {GIT} commit -qm change"
     site.run(f"for NAME in one two; do kelson certs client . $NAME; cp $NAME.* ~; done; {APPLY}; git init -qb main; {commit}")
     site.run(f"{APPLY} --set ETCD_LOG_LEVEL=debug; {commit}; {GIT} revert --no-edit HEAD")
-    site.run(f"{suggested_command(site.fails(APPLY, 'outdated copy'), 'kelson cluster apply')} --yes; {commit}; git branch other")
+    site.run(f"{suggested_command(site.fails(APPLY, 'may be outdated'), 'kelson cluster apply')} --yes; {commit}; git branch other")
     assert "LOG_LEVEL" not in m1.run("cat /etc/kelson/kelson.env")
 
     site.run(f"kelson certs revoke . one; {commit}; {APPLY}; git checkout -q other; kelson certs revoke . two; {commit}")

@@ -19,11 +19,11 @@ use super::deployments::{Claims, Deployments};
 use super::desired::binary::Binary;
 use super::desired::record::Record;
 use super::desired::{Credentials, DesiredMember, Layout, Scope};
-use super::observe::{self, Context, FORCE, Site};
-use super::remote::api::{Answer, Api};
+use super::observe::{self, Context, FORCE, Health, Site};
+use super::remote::api::Api;
 use super::remote::concurrently;
 use super::remote::machine::{self, Remote};
-use super::world::{Goal, HostState, Intent, Role, RunState, Step, World};
+use super::world::{Goal, Intent, Role, RunState, Step, World};
 use super::{decide, passwords, reboot};
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
 use crate::setup::environment::{self, CLUSTER_STATE};
@@ -132,9 +132,9 @@ impl Cluster {
     /// Observes all machines and their members again.
     pub(super) fn refresh(&mut self) {
         self.api.set_server_hosts(&self.server_hosts());
-        let mut sites = std::mem::take(&mut self.sites);
-        observe::refresh(&mut sites, &self.context());
-        self.sites = sites;
+        let (directory, now) = (&self.layout.quoted_path, self.now());
+        let context = Context { api: &self.api, binary: &self.binary, directory, now };
+        concurrently(&mut self.sites, |site| site.refresh(&context));
         self.deployments.observe(&mut self.sites, &self.layout.quoted_path);
     }
 
@@ -176,26 +176,8 @@ impl Cluster {
     /// member.
     pub(super) fn reports(&self) -> Vec<anyhow::Result<Box<Report>>> {
         let api = &self.api;
-        let urls = self.sites.iter().map(Site::urls).collect::<Vec<_>>();
-        let answers = concurrently(&urls, |urls| {
-            let (answer, _route) = api.ask(&[&urls.http]);
-            answer
-        });
-        let report = |(site, answer): (&Site, Answer)| match answer {
-            Answer::Report { report, .. } if report.name == site.member.name => Ok(report),
-            Answer::Report { report, .. } => {
-                Err(anyhow!("{} answers at the URL of {}", report.name, site.member.name))
-            }
-            Answer::Waits(wait) => {
-                let (finding, _remedy) = wait.explain();
-                Err(anyhow!("{} is unhealthy: {finding}", site.member.name))
-            }
-            Answer::TooOld(cause) => Err(anyhow!("{}: {cause}", site.member.name)),
-            Answer::Rejected(cause) | Answer::Failed(cause) => {
-                Err(anyhow!("{} does not respond: {cause}", site.member.name))
-            }
-        };
-        self.sites.iter().zip(answers).map(report).collect()
+        let members: Vec<_> = self.sites.iter().map(|site| (&site.member, &site.urls().http)).collect();
+        concurrently(members, |(member, url)| Health::report_in(member, api.ask(&[url]).0))
     }
 
     /// Connects to each member both directly and through ssh. A member remembers the last client certificate
@@ -210,16 +192,12 @@ impl Cluster {
     /// Returns the cluster directory, and the machines as they were last observed.
     pub(super) fn world(&self) -> World {
         let machines = observe::machines(&self.sites, &self.layout.quoted_path, &self.known_peers);
-        let (undone_change, reverting_flags) = observe::undone_change(
-            &self.sites,
-            &machines,
-            self.credentials.serial.as_deref(),
-            self.deployments.claims.allows_revert,
-        );
+        let undone_change =
+            observe::undone_change(&self.sites, &machines, self.credentials.serial.as_deref());
         let premature_credentials =
             || observe::premature_credentials(&self.sites, &self.credentials, &self.layout.quoted_path);
         let rejecting_sites =
-            self.sites.iter().filter(|site| site.is_rejecting() && site.intent != Intent::Leave);
+            self.sites.iter().filter(|site| site.health.is_rejecting && site.intent != Intent::Leave);
         World {
             directory: self.layout.quoted_path.clone(),
             has_static_pods: self.layout.has_static_pods(),
@@ -228,10 +206,9 @@ impl Cluster {
             running_versions: self
                 .sites
                 .iter()
-                .filter_map(|site| Some((site.member.name.clone(), site.running_version()?)))
+                .filter_map(|site| Some((site.member.name.clone(), site.health.version.clone()?)))
                 .collect(),
             undone_change,
-            reverting_flags,
             rejecting_members: rejecting_sites.map(|site| site.member.name.clone()).collect(),
             removed_members: self.directory_log().removed_members(),
             lockout: self.credentials.lockout.clone().or_else(premature_credentials),
@@ -261,10 +238,6 @@ impl Cluster {
     fn directory_log(&self) -> Log {
         let staying_site = self.sites.iter().find(|site| site.intent != Intent::Leave);
         staying_site.map(|site| site.wanted.log()).unwrap_or_default()
-    }
-
-    fn context(&self) -> Context<'_> {
-        Context { api: &self.api, binary: &self.binary, directory: &self.layout.quoted_path, now: self.now() }
     }
 
     /// Reads the same members again, with the changes that are planned in `directory`.
@@ -345,8 +318,7 @@ impl Cluster {
             Step::Start(machine) => self.start(machine)?,
             Step::Reboot(machine) => {
                 reboot::carry_out(&mut self.sites[machine], &self.layout.ssh_user)?;
-                let now = self.now();
-                self.sites[machine].note_start(now);
+                self.sites[machine].note_start(self.began.elapsed());
             }
             Step::Bootstrap(ref machines) => machines.iter().try_for_each(|machine| self.start(*machine))?,
             Step::RecordBootstrap => {
@@ -359,8 +331,7 @@ impl Cluster {
                 self.save_deployments();
                 let wanted = self.sites[machine].wanted.clone();
                 self.sites[machine].on_machine(|remote, member| remote.roll_back(member, &wanted))?;
-                let now = self.now();
-                self.sites[machine].note_rollback(now);
+                self.sites[machine].note_rollback(self.began.elapsed());
             }
             Step::AddMember(machine) => {
                 let member = &self.sites[machine].member;
@@ -375,7 +346,7 @@ impl Cluster {
             }
             Step::UpdateMember(machine) => {
                 let site = &self.sites[machine];
-                let identity = world.machines[machine].host().and_then(HostState::identity);
+                let identity = world.machines[machine].identity();
                 let id = &identity.expect("a member that serves has ids").member_id;
                 self.api
                     .update_member(&site.urls().grpc, id, &site.member.peer_urls)
@@ -391,7 +362,7 @@ impl Cluster {
                 self.sites[machine].on_machine(Remote::set_aside)?;
             }
             Step::ReadLog(machine) => return Ok(vec![self.read_log(machine, run_state)?]),
-            Step::Force(machine) => return Ok(self.force(machine, keeps_revision)?),
+            Step::Force(machine) => return Ok(self.force(machine, keeps_revision, run_state)?),
             Step::Restore(machine) => return Ok(self.restore(machine)?),
             Step::Switch => {
                 self.update_record(|record| record.has_switched = true)?;
@@ -412,19 +383,16 @@ impl Cluster {
 
     fn start(&mut self, machine: usize) -> anyhow::Result<()> {
         self.sites[machine].on_machine(Remote::start_member)?;
-        let now = self.now();
-        self.sites[machine].note_start(now);
+        self.sites[machine].note_start(self.began.elapsed());
         Ok(())
     }
 
     /// Returns the site of a serving member, preferably the leader. It is never the member with the id
     /// `excluded_id`, which could exit upon its own removal before it responds.
     fn serving_site(&self, world: &World, excluded_id: Option<&str>) -> &Site {
-        let views = self.sites.iter().zip(&world.machines).filter_map(|(site, machine)| {
-            let serving_host = machine.host().filter(|host| host.is_serving())?;
-            let view = serving_host.view.as_ref()?;
-            Some((site, view))
-        });
+        let serving_sites =
+            self.sites.iter().zip(&world.machines).filter(|(_, machine)| machine.is_serving());
+        let views = serving_sites.filter_map(|(site, machine)| Some((site, machine.serving_view()?)));
         let candidates = views.filter(|(_, view)| Some(view.identity.member_id.as_str()) != excluded_id);
         let best_candidate = candidates.max_by_key(|(site, view)| (view.is_leader, site.member.role));
         let (site, _) = best_candidate.expect("the members change only while a quorum serves");
@@ -484,13 +452,20 @@ impl Cluster {
     ///
     /// A cluster's only voter cannot be a replica, so a replica becomes a voter permanently. A witness cannot
     /// force a cluster, so it runs as an ordinary voter until its next start.
-    fn force(&mut self, machine: usize, keeps_revision: bool) -> anyhow::Result<Vec<String>> {
+    fn force(
+        &mut self,
+        machine: usize,
+        keeps_revision: bool,
+        run_state: &RunState,
+    ) -> anyhow::Result<Vec<String>> {
         let name = self.sites[machine].member.name.clone();
         let role = self.sites[machine].member.role;
+        let copies = run_state.copies.iter().map(|index| self.sites[*index].member.name.clone()).collect();
         // Record the survivor before forcing it. Otherwise a command that is repeated after an interruption
         // could force a second survivor, and create two clusters.
         self.update_record(|record| {
             record.survivor = Some(name.clone());
+            record.copies = copies;
             record.has_changed_data = true;
         })?;
         let mut lines = Vec::new();
@@ -527,8 +502,7 @@ impl Cluster {
             .try_fold(own_settings, |text, (name, value)| environment::with_setting(&text, name, value))?;
         self.sites[machine].on_machine(|remote, member| remote.force(member, &settings))?;
         lines.push(describe_revision(&name, keeps_revision, self.new_revision()));
-        let now = self.now();
-        self.sites[machine].note_start(now);
+        self.sites[machine].note_start(self.began.elapsed());
         Ok(lines)
     }
 

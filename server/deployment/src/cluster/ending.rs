@@ -24,6 +24,7 @@ use super::remote::pause;
 use super::world::{HostState, Intent, RunState, World};
 use crate::setup::directory::Directory;
 use crate::setup::environment;
+use crate::setup::settings::variable_of;
 use crate::setup::trust_log::{Change, Log};
 
 /// Time limit of each of the doctor's requests.
@@ -64,7 +65,7 @@ pub(super) fn revert_failed_settings(
             failed_lines.without(&facts.trust_log).only(|change| matches!(change, Change::Set { .. }));
         for change in lines.changes() {
             if let Change::Set { variable } = change {
-                let former_value = facts.settings.as_ref().and_then(|settings| settings.get(variable));
+                let former_value = facts.variable(variable);
                 environment::set(&mut directory, name, variable, former_value.map_or("", String::as_str))?;
                 variables.insert(variable.to_owned());
             }
@@ -80,8 +81,8 @@ pub(super) fn revert_failed_settings(
 pub(super) fn unloaded_flag<'a>(member: &DesiredMember, report: &'a Report) -> Option<&'a str> {
     let mut flags = report.certificates.iter().map(|certificate| certificate.flag.as_str());
     flags.find(|flag| {
-        let variable = format!("ETCD_{}", flag.to_uppercase().replace('-', "_"));
-        let Some(contents) = member.flattened.get(&variable).and_then(|path| member.file_at(path)) else {
+        let path = member.flattened.get(&variable_of(flag));
+        let Some(contents) = path.and_then(|path| member.file_at(path)) else {
             return false;
         };
         let blocks = pem::read(contents).unwrap_or_default();

@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 
 use super::decide::{decide, restart_pauses_cluster};
 use super::world::{
-    ApiServer, Condition, Data, Entry, Fallback, Goal, HostState, Identity, Intent, LogPosition, Machine,
-    Next, Reach, Recovery, Role, RunState, Step, Suffrage, View, World,
+    ApiServer, Condition, Data, Difference, Entry, Fallback, Goal, HostState, Identity, Intent, LogPosition,
+    Machine, Next, Reach, Recovery, Role, RunState, Step, Suffrage, View, World,
 };
+use crate::setup::directory::MEMBER_SETTINGS;
+use crate::setup::revocation;
 
 /// Most steps that are predicted. A run takes fewer than ten for each of at most 64 members.
 const STEPS_MAX: usize = 1024;
@@ -34,7 +36,7 @@ impl Forecast {
     pub(super) fn of(world: &World, goal: &Goal, run_state: &RunState) -> Self {
         let mut forecast = Self::default();
         let mut run_state = run_state.clone();
-        let mut simulation = Simulation::new(world, goal);
+        let mut simulation = Simulation::new(world, goal, &run_state);
         let mut has_waited = false;
         while forecast.steps.len() < STEPS_MAX {
             match decide(&simulation.world, goal, &run_state) {
@@ -64,6 +66,20 @@ impl Forecast {
         }
         forecast
     }
+
+    /// Returns the index and the state of each machine that gets a delivery, in the order of the steps.
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = (usize, &HostState)> {
+        self.steps.iter().filter_map(|(step, world)| match *step {
+            Step::Deliver(machine) => Some((machine, world.machines[machine].host()?)),
+            _ => None,
+        })
+    }
+
+    /// Returns the machines that get the binary.
+    pub(super) fn binary_recipients(&self) -> BTreeSet<usize> {
+        let deliveries = self.deliveries().filter(|(_, host)| host.outdated.contains(&Difference::Binary));
+        deliveries.map(|(machine, _)| machine).collect()
+    }
 }
 
 /// A world in which every step succeeds.
@@ -79,38 +95,30 @@ struct Simulation {
 impl Simulation {
     /// Begins with the observed `world`. Without any report, the member list is inferred from the cluster
     /// directory.
-    fn new(world: &World, goal: &Goal) -> Self {
-        let newest_report = world
-            .hosts()
-            .filter_map(|host| Some((host.is_serving(), host.view.as_ref()?)))
-            .max_by_key(|(is_serving, view)| (*is_serving, view.applied_index));
-        let identity =
-            newest_report.map(|(_, view)| &view.identity).or(world.hosts().find_map(HostState::identity));
+    fn new(world: &World, goal: &Goal, run_state: &RunState) -> Self {
+        let view = world.newest_view();
+        let identity = view.map(|view| &view.identity).or(world.hosts().find_map(HostState::identity));
         let is_listed = |machine: &Machine| match machine.intent {
             // A joining machine is a member already if an interrupted run has given it data.
-            Intent::Join if goal.recovery != Some(Recovery::Force) => {
-                machine.host().and_then(HostState::identity).is_some()
-            }
+            Intent::Join if goal.recovery != Some(Recovery::Force) => machine.identity().is_some(),
             // A new cluster starts without its replicas, which are added afterwards.
             _ => !(world.lacks_bootstrap_record && machine.role == Role::Replica),
         };
         let members_from_directory =
             || world.machines.iter().filter(|machine| is_listed(machine)).map(entry_for).collect();
         let has_quorum = world.hosts().any(HostState::is_serving);
-        let is_healthy = |host: &HostState| {
-            host.is_serving()
-                || host.is_in_transition()
-                || (!has_quorum && matches!(host.condition, Condition::NotServing(_)))
+        let is_healthy = |index: &usize| {
+            world.machines[*index].host().is_some_and(|host| {
+                let waits = host.is_in_transition()
+                    || (!has_quorum && matches!(host.condition, Condition::NotServing(_)));
+                host.is_serving() || (waits && !host.is_old_copy && !run_state.copies.contains(index))
+            })
         };
-        let machines = world.machines.iter().enumerate();
         Self {
             world: world.clone(),
             cluster_id: identity.map(|identity| identity.cluster_id.clone()).unwrap_or_default(),
-            members: newest_report.map_or_else(members_from_directory, |(_, view)| view.members.clone()),
-            healthy: machines
-                .filter(|(_, machine)| machine.host().is_some_and(is_healthy))
-                .map(|(index, _)| index)
-                .collect(),
+            members: view.map_or_else(members_from_directory, |view| view.members.clone()),
+            healthy: (0..world.machines.len()).filter(is_healthy).collect(),
         }
     }
 
@@ -120,6 +128,11 @@ impl Simulation {
             Step::Upload(machine) => self.host(machine).needs_upload = false,
             Step::Deliver(machine) => {
                 let host = self.host(machine);
+                if host.outdated.contains(&Difference::File(revocation::FILE.to_owned()))
+                    && !lacks_revocation_setting(host)
+                {
+                    host.accepted_revoked_client = None;
+                }
                 host.outdated = Vec::new();
                 host.unknown_peers = Vec::new();
             }
@@ -162,13 +175,10 @@ impl Simulation {
                 self.give_data(machine, format!("restored {machine}"));
             }
             Step::Switch => {
-                let machines_with_data = self
-                    .world
-                    .machines
-                    .iter()
-                    .filter(|machine| machine.host().and_then(HostState::identity).is_some());
+                let machines_with_data =
+                    self.world.machines.iter().filter(|machine| machine.identity().is_some());
                 self.members = machines_with_data.map(entry_for).collect();
-                let identity = self.world.machines.iter().find_map(|machine| machine.host()?.identity());
+                let identity = self.world.machines.iter().find_map(Machine::identity);
                 self.cluster_id = identity.map(|identity| identity.cluster_id.clone()).unwrap_or_default();
             }
             Step::Force(_) => {}
@@ -191,7 +201,7 @@ impl Simulation {
             if let Reach::Reachable(host) = &mut machine.reach
                 && host.outdated.is_empty()
             {
-                host.outdated.push("kelson.env".to_owned());
+                host.outdated.push(Difference::File(MEMBER_SETTINGS.to_owned()));
             }
         }
     }
@@ -210,6 +220,9 @@ impl Simulation {
         }
         let host = self.host(machine);
         host.condition = JUST_STARTED;
+        if lacks_revocation_setting(host) {
+            host.accepted_revoked_client = None;
+        }
         host.restart_reasons = Vec::new();
         self.healthy.insert(machine);
     }
@@ -239,8 +252,7 @@ impl Simulation {
     /// Simulates a wait: every working member starts serving if there is a quorum, and otherwise reports that
     /// it needs one.
     fn settle(&mut self) {
-        let identities =
-            self.healthy.iter().filter_map(|index| self.world.machines[*index].host()?.identity());
+        let identities = self.healthy.iter().filter_map(|index| self.world.machines[*index].identity());
         let running_ids: BTreeSet<_> = identities.map(|identity| identity.member_id.clone()).collect();
         self.members.iter_mut().for_each(|entry| entry.is_connected |= running_ids.contains(&entry.id));
         let voters = self.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter);
@@ -270,11 +282,18 @@ impl Simulation {
     }
 }
 
+/// Whether the member of `host` reads its revocation list only after a restart.
+fn lacks_revocation_setting(host: &HostState) -> bool {
+    let (variable, _) = revocation::SETTING;
+    host.restart_reasons
+        .iter()
+        .any(|reason| matches!(reason, Difference::Variable { name, .. } if name == variable))
+}
+
 /// Returns the entry that a member list would have for `machine`.
 fn entry_for(machine: &Machine) -> Entry {
-    let identity = machine.host().and_then(HostState::identity);
     Entry {
-        id: identity.map_or_else(
+        id: machine.identity().map_or_else(
             || format!("at {}", machine.peer_urls.join(",")),
             |identity| identity.member_id.clone(),
         ),

@@ -4,7 +4,7 @@
 //! A member knows only the clients that have connected since it started, so a plan can miss one that it locks
 //! out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -15,7 +15,8 @@ use super::act::Cluster;
 use super::desired::Scope;
 use super::forecast::Forecast;
 use super::observe::Site;
-use super::world::{HostState, Intent, Step, THE_BINARY, World};
+use super::plan::grouped;
+use super::world::{HostState, Intent, Step, World};
 use crate::setup::certificate::Certificate;
 use crate::setup::clients::{self, Issued};
 use crate::setup::directory::Directory;
@@ -44,12 +45,8 @@ pub(super) fn of_plan(cluster: &Cluster, world: &World, forecast: &Forecast) -> 
     lines.extend(unfinished_key_rotation(&sites, &world.directory));
     lines.extend(replaced_flags(sites.iter().map(|site| (&site.member.variables, &site.facts.unit))));
     lines.extend(remote_api_servers(&sites, forecast));
-    let gets_binary = |(step, world): &(Step, World)| {
-        let has_binary = |host: &HostState| host.outdated.iter().any(|item| item == THE_BINARY);
-        matches!(*step, Step::Deliver(machine) if world.machines[machine].host().is_some_and(has_binary))
-    };
-    if forecast.steps.iter().any(gets_binary) {
-        lines.extend(cluster.binary.build_notice());
+    if !forecast.binary_recipients().is_empty() {
+        lines.extend(cluster.binary.build_warning());
     }
     lines
 }
@@ -115,15 +112,10 @@ fn exposed_key(directory: &Directory) -> Option<String> {
 
 /// Returns one line for the settings and files that the command leaves different from the cluster directory.
 fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
-    let mut members_by_items = BTreeMap::<_, Vec<_>>::new();
-    for site in sites.iter().filter(|site| site.intent.is_managed() && site.was_installed) {
-        let items = site.undelivered_items();
-        if !items.is_empty() {
-            members_by_items.entry(items.join(", ")).or_default().push(site.member.name.as_str());
-        }
-    }
+    let sites = sites.iter().copied().filter(|site| site.intent.is_managed() && site.was_installed);
+    let differences = by_items(sites, Site::undelivered_items);
     let differences: Vec<_> =
-        members_by_items.iter().map(|(items, names)| format!("{items} on {}", names.join(", "))).collect();
+        differences.iter().map(|(names, items)| format!("{items} on {names}")).collect();
     (!differences.is_empty()).then(|| {
         format!(
             "This command does not deploy these differences from the cluster directory: {}. To keep the \
@@ -132,6 +124,15 @@ fn undelivered(sites: &[&Site], quoted_path: &str) -> Option<String> {
             differences.join("; ")
         )
     })
+}
+
+/// Returns the names of the `sites` with the same `items`, and those items, unless there are none.
+fn by_items<'a>(
+    sites: impl Iterator<Item = &'a Site>,
+    items: fn(&Site) -> Vec<String>,
+) -> Vec<(String, String)> {
+    let pairs = sites.map(|site| (site.member.name.as_str(), items(site).join(", ")));
+    grouped(pairs.filter(|(_, items)| !items.is_empty()))
 }
 
 /// Returns a line if running members get revocations from a command whose scope does not include them.
@@ -182,20 +183,13 @@ fn lost_revocation(sites: &[&Site], quoted_path: &str) -> Option<String> {
     })
 }
 
-/// Returns a line for each machine whose files change after the forced start, at which the plan's steps end.
-fn after_forced_start(sites: &[&Site], forecast: &Forecast) -> Vec<String> {
+/// Returns the lines about the files that change after the forced start, at which the plan's steps end.
+fn after_forced_start(sites: &[&Site], forecast: &Forecast) -> impl Iterator<Item = String> + use<> {
     let is_forcing = matches!(forecast.steps.last(), Some((Step::Force(_), _)));
-    let describe = |site: &&Site| {
-        let items = site.items_after_recreation();
-        (is_forcing && !items.is_empty()).then(|| {
-            format!(
-                "Unless {} is the survivor, it also gets these from the cluster directory: {}.",
-                site.member.name,
-                items.join(", ")
-            )
-        })
-    };
-    sites.iter().filter_map(describe).collect()
+    let groups = by_items(sites.iter().copied().filter(|_| is_forcing), Site::items_after_recreation);
+    groups.into_iter().map(|(names, items)| {
+        format!("Except for the survivor, the cluster directory's {items} will be deployed to {names}.")
+    })
 }
 
 fn unfinished_key_rotation(sites: &[&Site], quoted_path: &str) -> Option<String> {

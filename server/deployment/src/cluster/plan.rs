@@ -5,42 +5,18 @@
 use std::collections::BTreeSet;
 
 use super::forecast::Forecast;
-use super::world::{
-    ANOTHER_BINARY, Condition, Data, HostState, Intent, Machine, Reach, Role, Step, THE_BINARY, World,
-    version_numbers,
-};
+use super::world::{Condition, Data, Difference, Intent, Machine, Reach, Role, Step, World, version_numbers};
+use crate::setup::table;
+
+/// Most steps of one machine that the plan merges with the same steps of other machines.
+const ROUND_STEPS_MAX: usize = 3;
 
 /// Returns the state of each machine, and the steps of `forecast`.
 pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
-    let width = |column: fn(&Machine) -> &String| {
-        world.machines.iter().map(|machine| column(machine).len()).max().unwrap_or(0)
-    };
-    let name_width = width(|machine| &machine.name);
-    let address_width = width(|machine| &machine.address);
-    let mut lines: Vec<_> = world
-        .machines
-        .iter()
-        .map(|machine| {
-            format!(
-                "{:name_width$}  {:address_width$}  {}",
-                machine.name,
-                machine.address,
-                state(machine, world)
-            )
-        })
-        .collect();
-    let steps: Vec<_> = forecast
-        .steps
-        .iter()
-        .filter_map(|(step, world)| match step {
-            Step::Force(_) => Some(
-                "Force a new cluster from the survivor with the newest log, and add the others to it."
-                    .to_owned(),
-            ),
-            step => describe(step, world),
-        })
-        .collect();
-    lines.extend(numbered(&steps));
+    let row = |machine: &Machine| [machine.name.clone(), machine.address.clone(), state(machine, world)];
+    let mut lines = table(world.machines.iter().map(row));
+    lines.extend(numbered(&merged_steps(forecast)));
+    lines.extend(changed_settings(forecast));
     if forecast.pauses {
         lines.push(
             "The cluster will pause during a restart, because a cluster with one or two voters needs all of \
@@ -52,6 +28,85 @@ pub(super) fn text(world: &World, forecast: &Forecast) -> Vec<String> {
     lines.extend(change_of_release(world, forecast));
     lines.extend(unmounted_volume(world, forecast));
     lines
+}
+
+/// Returns the lines with which a dry run ends.
+pub(super) fn leftovers(forecast: &Forecast) -> Vec<String> {
+    forecast.leftovers.iter().map(|leftover| format!("This would remain: {leftover}.")).collect()
+}
+
+/// Returns the sentences for the steps of `forecast`. Steps that repeat for other machines are said once.
+fn merged_steps(forecast: &Forecast) -> Vec<String> {
+    let steps: Vec<_> =
+        forecast.steps.iter().filter(|(step, world)| describe(step, world).is_some()).collect();
+    let sentences = |round: &[&(Step, World)], name: &str| -> Vec<_> {
+        round.iter().filter_map(|(step, world)| sentence(step, world, name)).collect()
+    };
+    let (mut lines, mut rest) = (Vec::new(), &steps[..]);
+    while let [(step, world), ..] = rest {
+        let mut candidates = (1..=ROUND_STEPS_MAX.min(rest.len())).map(|length| {
+            let names = rest.chunks_exact(length).map_while(|round| {
+                let name = round.first().and_then(|(step, world)| name_in(step, world))?;
+                let is_of_one = round.iter().all(|(step, world)| name_in(step, world) == Some(name));
+                (is_of_one && sentences(round, "") == sentences(&rest[..length], "")).then_some(name)
+            });
+            (length, names.collect::<Vec<_>>())
+        });
+        let Some((length, names)) = candidates.find(|(_, names)| names.len() > 1) else {
+            lines.extend(match step {
+                Step::Force(_) => Some(
+                    "Force a new cluster from the survivor with the newest log, and add the others to it."
+                        .to_owned(),
+                ),
+                _ => describe(step, world),
+            });
+            rest = &rest[1..];
+            continue;
+        };
+        let is_restart = matches!(*step, Step::Start(machine) | Step::Reboot(machine) if world.machines[machine].is_serving());
+        if length == 1 && !is_restart {
+            lines.extend(sentence(step, world, &names.join(", ")));
+        } else {
+            lines.extend(sentences(&rest[..length], names[0]));
+            lines.push(format!("Do the same for {}.", names[1..].join(", and then for ")));
+        }
+        rest = &rest[length * names.len()..];
+    }
+    lines
+}
+
+/// Returns a line for each setting that the steps change, with its members.
+fn changed_settings(forecast: &Forecast) -> Vec<String> {
+    let changes = forecast.steps.iter().filter_map(|(step, world)| match *step {
+        Step::Deliver(machine) => Some((name_in(step, world)?, &world.machines[machine].host()?.outdated)),
+        Step::Start(machine) => {
+            Some((name_in(step, world)?, &world.machines[machine].host()?.restart_reasons))
+        }
+        _ => None,
+    });
+    let changes = changes.flat_map(|(name, differences)| {
+        differences
+            .iter()
+            .filter(|difference| is_setting(difference))
+            .map(move |change| (name, Difference::list([change])))
+    });
+    grouped(changes).into_iter().map(|(names, change)| format!("On {names}: {change}")).collect()
+}
+
+fn is_setting(difference: &Difference) -> bool {
+    matches!(difference, Difference::Variable { .. })
+}
+
+/// Takes pairs of a member's name and a text, and returns each text once, after the names that have it.
+pub(super) fn grouped<'a>(pairs: impl Iterator<Item = (&'a str, String)>) -> Vec<(String, String)> {
+    let mut groups = Vec::<(BTreeSet<&str>, String)>::new();
+    for (name, text) in pairs {
+        match groups.iter_mut().find(|(_, other)| *other == text) {
+            Some((names, _)) => names.extend([name]),
+            None => groups.push(([name].into(), text)),
+        }
+    }
+    groups.into_iter().map(|(names, text)| (Vec::from_iter(names).join(", "), text)).collect()
 }
 
 /// Returns `steps` with their numbers, below a heading; nothing if there are none.
@@ -90,11 +145,7 @@ fn removal_while_serving(forecast: &Forecast) -> Option<String> {
         let Step::RemoveMember(entry) = step else {
             return None;
         };
-        let serves_as_entry = |machine: &&Machine| {
-            machine.host().is_some_and(HostState::is_serving)
-                && entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url))
-        };
-        let name = &world.machines.iter().find(serves_as_entry)?.name;
+        let name = &world.machines.iter().find(|machine| machine.is_serving() && machine.is_at(entry))?.name;
         Some(format!(
             "The quorum needs {name} until it is removed, so its requests in flight will fail. First remove \
              its endpoint from the clients' configuration."
@@ -126,14 +177,7 @@ fn removal_that_needs_a_start(forecast: &Forecast) -> Option<String> {
 
 /// Returns a warning if a machine gets another release than the members run.
 fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
-    let gets_binary = |(step, world): &(Step, World)| match *step {
-        Step::Deliver(machine) => world.machines[machine]
-            .host()
-            .filter(|host| host.outdated.iter().any(|item| item == THE_BINARY))
-            .map(|_| machine),
-        _ => None,
-    };
-    let recipients: BTreeSet<_> = forecast.steps.iter().filter_map(gets_binary).collect();
+    let recipients = forecast.binary_recipients();
     let version = world.binary_version.as_ref().filter(|_| !recipients.is_empty())?;
     let running_versions = world
         .machines
@@ -144,9 +188,7 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
     let (_, newest_version) = other_versions.iter().max_by_key(|(_, other)| version_numbers(other))?;
     // An interrupted upgrade can leave a member that has the binary, and lacks only its restart.
     let has_binary = |index: usize| {
-        world.machines[index]
-            .host()
-            .is_some_and(|host| host.restart_reasons.iter().any(|reason| reason == ANOTHER_BINARY))
+        world.machines[index].host().is_some_and(|host| host.restart_reasons.contains(&Difference::Binary))
     };
     let leaves_mixed_releases =
         other_versions.iter().any(|(index, _)| !recipients.contains(index) && !has_binary(*index));
@@ -201,69 +243,67 @@ fn state(machine: &Machine, world: &World) -> String {
 /// Returns the sentence for `step`, which is about to be taken in `world`. Returns `None` for a step that is
 /// only bookkeeping.
 pub(super) fn describe(step: &Step, world: &World) -> Option<String> {
-    let name = |machine: usize| world.machines[machine].name.as_str();
-    let host = |machine: usize| world.machines[machine].host();
+    sentence(step, world, name_in(step, world).unwrap_or_default())
+}
+
+/// Returns the name of the one machine that `step` is for.
+fn name_in<'a>(step: &Step, world: &'a World) -> Option<&'a str> {
+    Some(&world.machines[step.machine()?].name)
+}
+
+/// As [`describe`], with `name` for the step's machine. The values of settings have lines of their own.
+fn sentence(step: &Step, world: &World, name: &str) -> Option<String> {
+    let list = |differences: &[Difference]| {
+        Difference::list(differences.iter().filter(|difference| !is_setting(difference)))
+    };
+    let urls = |machine: usize| world.machines[machine].peer_urls.join(",");
+    let has_pods = world.has_static_pods;
     Some(match *step {
-        Step::Upload(machine) => match &world.binary_version {
-            Some(version) => format!("Upload Kelson {version} to {}, and check that it runs.", name(machine)),
-            None => format!("Upload the binary to {}, and check that it runs.", name(machine)),
+        Step::Upload(_) => match &world.binary_version {
+            Some(version) => format!("Upload Kelson {version} to {name}, and check that it runs."),
+            None => format!("Upload the binary to {name}, and check that it runs."),
         },
         Step::Deliver(machine) => {
-            format!("Deploy to {}: {}.", name(machine), host(machine)?.outdated.join(", "))
+            format!("Deploy to {name}: {}.", list(&world.machines[machine].host()?.outdated))
         }
-        Step::Start(machine) => match host(machine)? {
-            host if !host.is_running() && world.has_static_pods => {
-                format!("Start {}, and the control plane on its node.", name(machine))
+        Step::Start(machine) => match world.machines[machine].host()? {
+            host if !host.is_running() && has_pods => {
+                format!("Start {name}, and the control plane on its node.")
             }
-            host if !host.is_running() => format!("Start {}.", name(machine)),
-            host if host.restart_reasons.is_empty() => format!("Restart {}.", name(machine)),
-            host => format!("Restart {}: {}.", name(machine), host.restart_reasons.join(", ")),
+            host if !host.is_running() => format!("Start {name}."),
+            host if host.restart_reasons.iter().all(is_setting) => format!("Restart {name}."),
+            host => format!("Restart {name}, for {}.", list(&host.restart_reasons)),
         },
-        Step::Reboot(machine) => format!("Stop {}, and reboot its host.", name(machine)),
+        Step::Reboot(_) => format!("Stop {name}, and reboot its host."),
         Step::Bootstrap(ref machines) => {
-            format!(
-                "Bootstrap a new, empty cluster on {}.",
-                machines.iter().map(|machine| name(*machine)).collect::<Vec<_>>().join(", ")
-            )
+            let names: Vec<_> =
+                machines.iter().map(|machine| world.machines[*machine].name.as_str()).collect();
+            format!("Bootstrap a new, empty cluster on {}.", names.join(", "))
         }
         Step::RecordBootstrap => {
             "Record that the cluster is bootstrapped, so that empty members never bootstrap a second one."
                 .to_owned()
         }
-        Step::DropFallback(_) => return None,
-        Step::RollBack(machine) if world.has_static_pods => {
-            format!("Roll back the settings of {}.", name(machine))
-        }
-        Step::RollBack(machine) => format!("Roll back the settings and the binary of {}.", name(machine)),
-        Step::AddMember(machine) => format!("Add {} to the cluster.", name(machine)),
+        Step::RollBack(_) if has_pods => format!("Roll back the settings of {name}."),
+        Step::RollBack(_) => format!("Roll back the settings and the binary of {name}."),
+        Step::AddMember(_) => format!("Add {name} to the cluster."),
         Step::RemoveMember(ref entry) => {
             format!("Remove the member {} at {} from the cluster.", entry.label(), entry.peer_urls.join(","))
         }
-        Step::UpdateMember(machine) => format!(
-            "Update the peer URL of {} to {}.",
-            name(machine),
-            world.machines[machine].peer_urls.join(",")
-        ),
-        Step::Halt(machine) if world.has_static_pods => {
-            format!("Stop {}, and the control plane on its node.", name(machine))
+        Step::UpdateMember(machine) => format!("Update the peer URL of {name} to {}.", urls(machine)),
+        Step::Halt(_) if has_pods => format!("Stop {name}, and the control plane on its node."),
+        Step::Halt(_) => format!("Stop and disable the service of {name}."),
+        Step::SetAside(_) if has_pods => {
+            format!("Stop {name} and the control plane on its node, and move any data to member.old.N.")
         }
-        Step::SetAside(machine) if world.has_static_pods => format!(
-            "Stop {} and the control plane on its node, and move any data to member.old.N.",
-            name(machine)
-        ),
-        Step::Halt(machine) => format!("Stop and disable the service of {}.", name(machine)),
-        Step::SetAside(machine) => format!(
-            "Stop the service of {} at {}, and move any data to member.old.N.",
-            name(machine),
-            world.machines[machine].peer_urls.join(",")
-        ),
-        Step::ReadLog(machine) => format!("Read the log of {}.", name(machine)),
-        Step::Force(machine) => {
-            format!("Force a new cluster from {}, which has the newest log.", name(machine))
+        Step::SetAside(machine) => {
+            format!("Stop the service of {name} at {}, and move any data to member.old.N.", urls(machine))
         }
-        Step::Restore(machine) => {
-            format!("Restore the snapshot on {}, and keep any data as member.replaced[.N].", name(machine))
+        Step::ReadLog(_) => format!("Read the log of {name}."),
+        Step::Force(_) => format!("Force a new cluster from {name}, which has the newest log."),
+        Step::Restore(_) => {
+            format!("Restore the snapshot on {name}, and keep any data as member.replaced[.N].")
         }
-        Step::Switch => return None,
+        Step::DropFallback(_) | Step::Switch => return None,
     })
 }

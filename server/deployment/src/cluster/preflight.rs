@@ -9,9 +9,10 @@ use anyhow::bail;
 use kelson_shared::config::urls::Url;
 
 use super::act::Cluster;
-use super::desired::DesiredMember;
 use super::desired::destinations::Destinations;
+use super::desired::{DesiredMember, mistakes};
 use super::forecast::Forecast;
+use super::observe::Site;
 use super::remote::machine::Dial;
 use super::world::{Data, Goal, HostState, Intent, Step, World};
 use crate::setup::environment::is_loopback;
@@ -26,10 +27,7 @@ const WAL_BYTES: u64 = 128 << 20;
 pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result<()> {
     let is_started = |index: usize| {
         forecast.steps.iter().any(|(step, _)| match step {
-            Step::Start(machine)
-            | Step::Reboot(machine)
-            | Step::AddMember(machine)
-            | Step::Restore(machine) => *machine == index,
+            Step::Start(at) | Step::Reboot(at) | Step::AddMember(at) | Step::Restore(at) => *at == index,
             Step::Bootstrap(machines) => machines.contains(&index),
             // The plan ends at the forced start, and the other members follow it.
             Step::Force(_) => world.machines[index].intent.is_managed(),
@@ -51,11 +49,41 @@ pub(super) fn check_starts(world: &World, forecast: &Forecast) -> anyhow::Result
     Ok(())
 }
 
+/// Checks what the settings that the plan deploys will do, whether they come from `--set` or from an edit.
+/// Returns warnings.
+pub(super) fn check_settings(
+    cluster: &Cluster,
+    forecast: &Forecast,
+    goal: &Goal,
+) -> anyhow::Result<Vec<String>> {
+    let is_in_use = |name: &String, value: &String| {
+        cluster.sites.iter().any(|site| site.facts.flattened.get(name) == Some(value))
+    };
+    let mut warnings = Vec::new();
+    // A recovery replaces the data, and on reinstalled machines every setting would look new.
+    for (index, _) in forecast.deliveries().filter(|_| goal.recovery.is_none()) {
+        let site = &cluster.sites[index];
+        let (member, installed) = (site.final_member(), &site.facts.flattened);
+        let mut new_variables = member.flattened.iter().filter(|(name, value)| !is_in_use(name, value));
+        let mistake = new_variables.find_map(|(name, value)| mistakes::in_new_variable(name, value));
+        // A member that is down or new has the data of the others, or will get it.
+        let has_new_quota = installed.get(mistakes::QUOTA) != member.flattened.get(mistakes::QUOTA);
+        let report =
+            site.report().or_else(|| cluster.sites.iter().find_map(Site::report).filter(|_| has_new_quota));
+        if let Some(cause) = mistake.or_else(|| mistakes::in_quota(member.quota_bytes?, &report?.database)) {
+            bail!("{}: {cause}", member.name);
+        }
+        let warning = mistakes::deleted_backups(installed, &member.flattened);
+        warnings.extend(warning.filter(|warning| !warnings.contains(warning)));
+    }
+    Ok(warnings)
+}
+
 /// Checks from each machine the destinations of backups that the plan changes there. `observe/probation.rs`
 /// finds what only the restarted member can show.
 pub(super) fn check_backups(cluster: &mut Cluster, forecast: &Forecast) -> anyhow::Result<()> {
     for (index, site) in cluster.sites.iter_mut().enumerate() {
-        let is_delivered = forecast.steps.iter().any(|(step, _)| *step == Step::Deliver(index));
+        let is_delivered = forecast.deliveries().any(|(machine, _)| machine == index);
         if !is_delivered || site.intent != Intent::Keep || !site.was_installed {
             continue;
         }
@@ -120,9 +148,8 @@ pub(super) fn check_peer_ports(
     world: &World,
     forecast: &Forecast,
 ) -> anyhow::Result<Vec<String>> {
-    let serves = |index: &usize| world.machines[*index].host().is_some_and(HostState::is_serving);
     let (leaving, staying): (Vec<_>, Vec<_>) = (0..world.machines.len())
-        .filter(serves)
+        .filter(|index| world.machines[*index].is_serving())
         .partition(|index| world.machines[*index].intent == Intent::Leave);
     let mut warnings = Vec::new();
     for (step, _) in &forecast.steps {

@@ -82,10 +82,9 @@ impl Run {
 
     /// Makes the run carry out the recovery of `record`, from the point that the record has reached.
     pub(super) fn set_recovery(&mut self, mut record: Record) {
-        record.note_former_data(&self.cluster.world());
-        let mut members = self.cluster.layout.members.iter();
-        self.run_state.survivor = members.position(|member| Some(&member.name) == record.survivor.as_ref());
-        self.run_state.has_switched = record.has_switched;
+        let world = self.cluster.world();
+        record.note_former_data(&world);
+        self.run_state = record.run_state(&world);
         self.cluster.record = Some(record);
     }
 
@@ -190,19 +189,16 @@ impl Run {
         }
         let world = self.cluster.world();
         let forecast = Forecast::of(&world, &self.goal, &self.run_state);
-        let port_warnings = match self.check(&world, &forecast) {
+        let warnings = match self.check(&world, &forecast) {
             Ok(warnings) => warnings,
             Err(cause) => {
                 plan::text(&world, &Forecast::default()).iter().try_for_each(|line| tell(line))?;
                 return Err(anyhow!("{cause:#}. Nothing was changed").into());
             }
         };
-        let lines = [
-            plan::text(&world, &forecast),
-            port_warnings,
-            notices::of_plan(&self.cluster, &world, &forecast),
-        ]
-        .concat();
+        let lines =
+            [plan::text(&world, &forecast), warnings, notices::of_plan(&self.cluster, &world, &forecast)]
+                .concat();
         lines.iter().chain(&self.warnings).try_for_each(|line| tell(line))?;
         tell(if forecast.steps.is_empty() && !self.has_further_stages {
             "There is nothing to change on the hosts."
@@ -210,8 +206,7 @@ impl Run {
             ""
         })?;
         if consent == Consent::DryRun {
-            (forecast.leftovers.iter())
-                .try_for_each(|leftover| tell(&format!("This would remain: {leftover}.")))?;
+            plan::leftovers(&forecast).iter().try_for_each(|line| tell(line))?;
         }
         Ok(!forecast.steps.is_empty())
     }
@@ -224,8 +219,10 @@ impl Run {
         }
         preflight::check_starts(world, forecast)?;
         preflight::check_space(forecast, &self.goal, self.snapshot_bytes)?;
+        let mut warnings = preflight::check_settings(&self.cluster, forecast, &self.goal)?;
         preflight::check_backups(&mut self.cluster, forecast)?;
-        preflight::check_peer_ports(&mut self.cluster, world, forecast)
+        warnings.extend(preflight::check_peer_ports(&mut self.cluster, world, forecast)?);
+        Ok(warnings)
     }
 
     /// Takes the lock of each reachable machine, and checks that no other run has changed one since the plan.

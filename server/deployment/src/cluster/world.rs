@@ -6,12 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The element of [`HostState::outdated`] for a machine that should get the binary.
-pub(super) const THE_BINARY: &str = "the binary";
-
-/// The element of [`HostState::restart_reasons`] for a member whose restart changes its binary.
-pub(super) const ANOTHER_BINARY: &str = "another binary";
-
 /// What the cluster directory describes, and what was just observed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct World {
@@ -28,9 +22,6 @@ pub(super) struct World {
     pub running_versions: BTreeMap<String, String>,
     /// The change that the cluster directory does not have, and that the run would undo.
     pub undone_change: Option<String>,
-    /// The `--set` flags that would give the machines the cluster directory's values, for each logged setting
-    /// that the run would undo.
-    pub reverting_flags: Vec<String>,
     /// The members that are running, but with which TLS has failed or which have denied the request for their
     /// report. They may be healthy.
     pub rejecting_members: BTreeSet<String>,
@@ -66,10 +57,11 @@ pub(super) struct Machine {
 }
 
 /// A member's role according to its settings. A greater role is preferred where any member would do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Role {
     Replica,
     Witness,
+    #[default]
     Voter,
 }
 
@@ -123,6 +115,8 @@ pub(super) struct HostState {
     pub failure_with_change: Option<String>,
     /// Whether the machine's data records that its member has learned of its removal.
     pub was_removed: bool,
+    /// Whether the member reports that its data is an old copy, on which it takes no part in the cluster.
+    pub is_old_copy: bool,
     /// Whether the machine has this member's settings from an earlier run.
     pub was_installed: bool,
     /// Whether the service starts when the machine boots.
@@ -139,22 +133,56 @@ pub(super) struct HostState {
     pub start_obstacle: Option<String>,
     /// Whether the machine lacks a copy of the binary that it should get.
     pub needs_upload: bool,
-    /// What is missing or outdated on the machine, such as `the service's user` or `server.crt`.
-    pub outdated: Vec<String>,
+    /// What is missing or outdated on the machine.
+    pub outdated: Vec<Difference>,
     /// What the machine gets in addition once its member has no data any more, and is re-created.
-    pub outdated_after_recreation: Vec<String>,
+    pub outdated_after_recreation: Vec<Difference>,
     /// Whether a restore must first set the data aside, because the cluster directory names another place for
     /// it.
     pub changes_data_directory: bool,
     /// A revoked client that the member still accepts.
     pub accepted_revoked_client: Option<String>,
     /// How the running member differs from the cluster directory.
-    pub restart_reasons: Vec<String>,
+    pub restart_reasons: Vec<Difference>,
     pub fallback: Fallback,
     pub backups: Backups,
     pub api_server: ApiServer,
     /// The free space of the data directory's file system.
     pub free_bytes: Option<u64>,
+}
+
+/// One way in which a machine or its running member differs from the cluster directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Difference {
+    Binary,
+    /// A part of the service, such as `the service's user`.
+    Service(&'static str),
+    /// A path below `/etc/kelson`.
+    File(String),
+    /// A variable, with its old and its new value as a plan may show them.
+    Variable {
+        name: String,
+        from: String,
+        to: String,
+    },
+    DataKey,
+    /// A file that the process has read at its start has changed since.
+    StaleFiles,
+}
+
+impl Difference {
+    /// Returns the words for `differences`, with commas between them.
+    pub(super) fn list<'a>(differences: impl IntoIterator<Item = &'a Self>) -> String {
+        let words = differences.into_iter().map(|difference| match difference {
+            Self::Binary => "the binary".to_owned(),
+            Self::Service(part) => (*part).to_owned(),
+            Self::File(path) => path.clone(),
+            Self::Variable { name, from, to } => format!("{name} {from} -> {to}"),
+            Self::DataKey => "the data key".to_owned(),
+            Self::StaleFiles => "changed files".to_owned(),
+        });
+        words.collect::<Vec<_>>().join(", ")
+    }
 }
 
 /// What a machine's data directory and WAL directory hold.
@@ -311,8 +339,8 @@ pub(super) struct LogPosition {
     pub index: u64,
 }
 
-/// What the present run has done. Only `survivor` and `has_switched` outlast an interruption, in a recovery's
-/// record.
+/// What the present run has done. Only `survivor`, `copies` and `has_switched` outlast an interruption, in a
+/// recovery's record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RunState {
     /// The machines whose member served when the run began.
@@ -332,15 +360,20 @@ pub(super) struct RunState {
     pub forced: Option<usize>,
     /// The machine that a recovery has chosen to force. An interrupted run may have ended before it did so.
     pub survivor: Option<usize>,
+    /// The machines whose data is a copy from an earlier time, as the command line or the member has said. A
+    /// halted member no longer says so.
+    pub copies: BTreeSet<usize>,
     /// Whether a recovery has left no machine with the old cluster's data in place.
     pub has_switched: bool,
 }
 
 impl RunState {
-    /// Records which members serve in `world`, before the first step.
+    /// Records the states that members have in `world`, before the first step.
     pub(super) fn note_beginning(&mut self, world: &World) {
-        let serves = |index: &usize| world.machines[*index].host().is_some_and(HostState::is_serving);
-        self.was_serving = (0..world.machines.len()).filter(serves).collect();
+        for (index, host) in world.machines.iter().map(Machine::host).enumerate() {
+            self.was_serving.extend(host.is_some_and(HostState::is_serving).then_some(index));
+            self.copies.extend(host.is_some_and(|host| host.is_old_copy).then_some(index));
+        }
     }
 
     /// Records that `step` is being carried out.
@@ -421,6 +454,19 @@ pub(super) enum Step {
     Switch,
 }
 
+impl Step {
+    /// Returns the machine of a step that is for exactly one.
+    pub(super) fn machine(&self) -> Option<usize> {
+        use Step::*;
+        match *self {
+            Upload(at) | Deliver(at) | Start(at) | Reboot(at) | DropFallback(at) | RollBack(at) => Some(at),
+            AddMember(at) | UpdateMember(at) | Halt(at) | SetAside(at) => Some(at),
+            ReadLog(at) | Force(at) | Restore(at) => Some(at),
+            Bootstrap(_) | RecordBootstrap | RemoveMember(_) | Switch => None,
+        }
+    }
+}
+
 /// What a run does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Next {
@@ -454,19 +500,17 @@ impl World {
         let moved_machines = self.machines.iter().filter(|machine| machine.has_moved);
         let addresses: String = moved_machines.flat_map(|machine| [" ", &machine.address]).collect();
         let directory = &self.directory;
-        let mut refusal = format!(
+        Some(format!(
             "this cluster directory is an outdated copy: {change}. Run 'kelson cluster pull \
              {directory}{addresses}', and then run this command again"
-        );
-        // A reverted checkout cannot be told from an outdated one.
-        if !self.reverting_flags.is_empty() {
-            refusal += &format!(
-                ". If you reverted the setting on purpose, as with git revert, pull would restore the unwanted value. In that case, \
-                 run 'kelson cluster apply {directory} {}' instead, or add --allow-revert",
-                self.reverting_flags.join(" ")
-            );
-        }
-        Some(refusal)
+        ))
+    }
+
+    /// Returns the report with the newest member list among the reachable machines. That list may be outdated
+    /// while none of their members serves.
+    pub(super) fn newest_view(&self) -> Option<&View> {
+        let views = self.hosts().filter_map(|host| Some((host.is_serving(), host.view.as_ref()?)));
+        views.max_by_key(|(is_serving, view)| (*is_serving, view.applied_index)).map(|(_, view)| view)
     }
 
     /// Returns the reports of all members that serve, whether or not their machines are reachable.
@@ -482,6 +526,21 @@ impl Machine {
             Reach::Reachable(host) => Some(host),
             Reach::Unreachable(_) | Reach::Foreign(_) => None,
         }
+    }
+
+    /// Whether the machine is reachable, and its member serves.
+    pub(super) fn is_serving(&self) -> bool {
+        self.host().is_some_and(HostState::is_serving)
+    }
+
+    /// Returns the ids that its member reports, or else those of its data.
+    pub(super) fn identity(&self) -> Option<&Identity> {
+        self.host()?.identity()
+    }
+
+    /// Whether `entry` has one of the machine's peer URLs.
+    pub(super) fn is_at(&self, entry: &Entry) -> bool {
+        entry.peer_urls.iter().any(|url| self.peer_urls.contains(url))
     }
 
     /// Returns the member's report if it serves, whether or not its machine has responded.
@@ -538,6 +597,10 @@ impl HostState {
 }
 
 impl View {
+    pub(super) fn voters(&self) -> impl Iterator<Item = &Entry> + Clone {
+        self.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter)
+    }
+
     /// Whether the list has the member whose data has `identity`.
     pub(super) fn lists(&self, identity: &Identity) -> bool {
         identity.cluster_id == self.identity.cluster_id
@@ -546,6 +609,12 @@ impl View {
 }
 
 impl Entry {
+    /// Returns the entry of a voter whose id is not known.
+    pub(super) fn voter(name: &str, peer_url: &str) -> Self {
+        let (name, peer_urls) = (name.to_owned(), vec![peer_url.to_owned()]);
+        Self { id: String::new(), name, peer_urls, suffrage: Suffrage::Voter, is_connected: false }
+    }
+
     /// Returns the member's name, or else its id.
     pub(super) fn label(&self) -> &str {
         if self.name.is_empty() { &self.id } else { &self.name }

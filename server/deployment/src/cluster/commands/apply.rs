@@ -27,6 +27,9 @@ use kelson_commands::common::output::CommandError;
 /// A member is stopped only while the other healthy members are a quorum. If a member fails after a change,
 /// or can no longer back up, its settings are rolled back.
 ///
+/// A lower quota that the data would fill is refused, and so is an archive retention of less than an hour
+/// that is not written in seconds.
+///
 /// Each changed backup destination is tested from the hosts before the first restart. Afterwards, a backup
 /// counts as broken if the archive reports an error for 10 s, or if the first scheduled backup in a new
 /// directory fails. An archive that was already failing does not block other changes. If no member is left
@@ -137,10 +140,7 @@ fn drop_unused_recipient(directory: &mut Directory, locations: &[MemberLocation]
 /// be asked, `is_new` decides, which says that the command has changed the directory's value.
 fn changes_a_machine(cluster: &Cluster, variable: &str, is_new: bool) -> bool {
     cluster.sites.iter().any(|site| match site.remote {
-        Ok(_) => {
-            site.facts.settings.as_ref().and_then(|settings| settings.get(variable))
-                != site.wanted.variables.get(variable)
-        }
+        Ok(_) => site.facts.variable(variable) != site.wanted.variables.get(variable),
         Err(_) => is_new,
     })
 }

@@ -27,7 +27,8 @@ use crate::setup::{members, syntax_error};
 /// voters.
 ///
 /// NAME=ADDRESS gives the new address of a member whose disk was moved or copied, and raises the revision
-/// even with those logs. If copies of the disks have kept their addresses, add --from-copies.
+/// even with those logs. If copies of the disks have kept their addresses, add --from-copies, unless the
+/// members themselves report an old copy.
 ///
 /// The command refuses to run while the cluster has a quorum or could regain one, and while a host that
 /// --without does not name is unreachable over SSH.
@@ -42,7 +43,8 @@ pub struct Recover {
     /// Keep the revision and the history, even if writes may be lost.
     #[arg(long)]
     keep_revision: bool,
-    /// The disks are copies from an earlier time, so raise the revision even with the logs of a majority.
+    /// The disks are copies from an earlier time, so continue from the newest even if they are a majority,
+    /// and raise the revision.
     #[arg(long)]
     from_copies: bool,
     #[command(flatten)]
@@ -109,6 +111,9 @@ pub(super) fn run(arguments: &Recover) -> Result<(), CommandError> {
     }
     record.new_revision = new_revision.or(record.new_revision).filter(|_| keeps_revision != Some(true));
     cluster.keeps_revision = keeps_revision;
+    if arguments.from_copies {
+        record.copies.extend(cluster.layout.present().map(|member| member.name.clone()));
+    }
     note_survivor(&mut cluster, &record);
     shared::prepare_new_members(&mut cluster, &mut directory)?;
     let goal = Goal {
@@ -191,8 +196,7 @@ fn plan_moves(
         .filter_map(|moved| shared::last_removed(directory, &moved.name, &original_locations));
     if !moved_members.is_empty() {
         notes.push(
-            "Make sure that the previous hosts stay off. Afterwards, give the clients the new endpoints. If the disks \
-             are copies from an earlier time, --from-copies is required."
+            "Make sure that the previous hosts stay off. Afterwards, give the clients the new endpoints."
                 .to_owned(),
         );
     }

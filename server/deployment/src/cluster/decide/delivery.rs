@@ -4,7 +4,7 @@
 //! the [`Fallback`]. If the member becomes healthy with the new files, the copy is deleted. If the member
 //! fails, the copy is restored, and the run ends before the change reaches the next member.
 
-use super::situation::{Reachable, Situation, Standing};
+use super::situation::{Reachable, Situation, Standing, names};
 use super::{outcome, quorum, restarts};
 use crate::cluster::world::{Condition, Fallback, Intent, Next, Restarts, Step};
 
@@ -84,17 +84,14 @@ fn end_after_rollback(situation: &Situation<'_>) -> Option<Next> {
     if let Some(reachable) = situation.managed().find(may_fail) {
         return Some(outcome::wait_for(reachable));
     }
-    let names: Vec<_> = situation
-        .managed()
-        .filter(|reachable| run_state.rolled_back.contains(&reachable.index))
-        .map(|reachable| reachable.machine.name.as_str())
-        .collect();
+    let rolled_back =
+        situation.managed().filter(|reachable| run_state.rolled_back.contains(&reachable.index));
     Some(Next::Refuse(format!(
         "{} {failure}. The settings{} were rolled back on {}. Correct the change, and run the \
          command again",
         broken.machine.name,
         if situation.world.has_static_pods { "" } else { " and the binary" },
-        names.join(", ")
+        names(rolled_back, ", ")
     )))
 }
 

@@ -46,26 +46,26 @@ fn unusable_machine(situation: &Situation<'_>) -> Option<String> {
                  host, and run the command again"
             )),
             // Members that nothing has stopped could keep serving the old data beside the new cluster.
-            Reach::Unreachable(cause) if situation.goal.recovery == Some(Recovery::Force) && !machine.has_moved => Some(format!(
-                "{name} is unreachable over SSH, so its member may still be running: {cause}. Bring the host \
-                 back online. If its disk is now at another address, add {name}=ADDRESS. If the host is \
-                 permanently lost, make sure that it stays off, and add --without {name}"
-            )),
-            Reach::Unreachable(cause) if situation.goal.recovery.is_some() => Some(format!(
-                "{name} is unreachable over SSH, so its member may still be running: {cause}. Bring the host \
-                 back online. If the host is permanently lost, make sure that it stays off, and add \
-                 --without {name}"
-            )),
-            // The run would remove a member that may be healthy, and could not start its successor.
-            Reach::Unreachable(cause) if machine.intent == Intent::Replace => Some(format!(
-                "{name} is unreachable over SSH: {cause}. Restore SSH access to its host, and run the \
-                 command again. To use another host, run {}",
-                situation.command("replace", &format!("{name}=ADDRESS"))
-            )),
-            // The cluster would list a new member that the run cannot start.
-            Reach::Unreachable(cause) if machine.intent != Intent::Keep => Some(format!(
-                "{name} is unreachable over SSH: {cause}. Restore SSH access to its host, and run the command again"
-            )),
+            Reach::Unreachable(cause) if situation.goal.recovery.is_some() => {
+                let may_move = situation.goal.recovery == Some(Recovery::Force) && !machine.has_moved;
+                let advice = may_move.then(|| format!(" If its disk is now at another address, add {name}=ADDRESS."));
+                Some(format!(
+                    "{name} is unreachable over SSH, so its member may still be running: {cause}. Bring the host \
+                     back online.{} If the host is permanently lost, make sure that it stays off, and add \
+                     --without {name}",
+                    advice.unwrap_or_default()
+                ))
+            }
+            // The cluster would list a new member that the run cannot start, perhaps in place of a healthy
+            // one.
+            Reach::Unreachable(cause) if machine.intent != Intent::Keep => {
+                let command = situation.command("replace", &format!("{name}=ADDRESS"));
+                let advice = (machine.intent == Intent::Replace).then(|| format!(". To use another host, run {command}"));
+                Some(format!(
+                    "{name} is unreachable over SSH: {cause}. Restore SSH access to its host, and run the command again{}",
+                    advice.unwrap_or_default()
+                ))
+            }
             // One lost machine must not block the repair of the others. `outcome` reports it at the end.
             Reach::Unreachable(_) => None,
         }
@@ -105,19 +105,18 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
     let owners = rivals
         .iter()
         .map(|(reachable, identity)| format!("{} of {}", reachable.machine.name, identity.cluster_id));
+    let owners = owners.collect::<Vec<_>>().join(", ");
     if situation.world.has_unfinished_restore && situation.serving_view.is_none() {
         return Some(format!(
-            "a 'kelson cluster restore' is unfinished, so the hosts have data from two clusters ({}). Run \
+            "a 'kelson cluster restore' is unfinished, so the hosts have data from two clusters ({owners}). Run \
              that command again. To roll back to the old data instead, see \
-             docs/by-hand.md#abandon-a-recovery",
-            owners.collect::<Vec<_>>().join(", ")
+             docs/by-hand.md#abandon-a-recovery"
         ));
     }
     Some(format!(
-        "the hosts have members of two clusters ({}). Decide which cluster to keep, and start its members and \
+        "the hosts have members of two clusters ({owners}). Decide which cluster to keep, and start its members and \
          stop all others by hand. Then run {} for each stopped member. If a restore from \
          another copy of the cluster directory was interrupted, run {} instead",
-        owners.collect::<Vec<_>>().join(", "),
         situation.command("replace", "NAME"),
         situation.command("restore", "FILE")
     ))
@@ -127,7 +126,7 @@ fn two_clusters(situation: &Situation<'_>) -> Option<String> {
 /// would deliver old settings, and a recovery would leave that member running with the old data.
 fn unknown_member(situation: &Situation<'_>) -> Option<String> {
     let view = match situation.pending_recovery() {
-        Some(_) => situation.newest_view(),
+        Some(_) => situation.world.newest_view(),
         None => situation.serving_view,
     };
     let reported_entries = view
@@ -192,9 +191,6 @@ fn peers_in_machine_settings<'a>(situation: &Situation<'a>) -> Vec<&'a Entry> {
     if situation.serving_view.is_some() || (can_start && situation.pending_recovery().is_none()) {
         return Vec::new();
     }
-    let is_unknown = |entry: &&Entry| {
-        let mut urls = situation.world.machines.iter().flat_map(|machine| &machine.peer_urls);
-        !urls.any(|url| entry.peer_urls.contains(url))
-    };
+    let is_unknown = |entry: &&Entry| !situation.world.machines.iter().any(|machine| machine.is_at(entry));
     situation.managed().flat_map(|reachable| &reachable.host.unknown_peers).filter(is_unknown).collect()
 }

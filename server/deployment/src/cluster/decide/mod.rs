@@ -114,6 +114,5 @@ pub(super) fn restart_pauses_cluster(world: &World, machine: usize) -> bool {
     let goal = Goal::default();
     let run_state = RunState::default();
     let situation = Situation::new(world, &goal, &run_state);
-    world.machines[machine].host().is_some_and(|host| host.is_serving())
-        && !quorum::can_spare(&situation, machine)
+    world.machines[machine].is_serving() && !quorum::can_spare(&situation, machine)
 }

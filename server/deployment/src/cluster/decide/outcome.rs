@@ -5,10 +5,10 @@
 //! advice must be safe to follow, so a remedy that loses nothing, such as a restart, comes before `replace`
 //! or `recover`.
 
-use super::situation::{Reachable, Situation, Standing};
+use super::situation::{Reachable, Situation, Standing, names};
 use super::{membership, quorum};
 use crate::cluster::world::{
-    ApiServer, Backups, Condition, Data, Entry, HostState, Intent, Machine, Next, Reach, Restarts, Suffrage,
+    ApiServer, Backups, Condition, Data, Difference, Entry, HostState, Intent, Machine, Next, Reach, Restarts,
 };
 
 /// What to do about a member that is running, but that the workstation cannot query.
@@ -64,28 +64,27 @@ pub(super) fn lost_api_server(situation: &Situation<'_>, reachable: Reachable<'_
 
 /// Returns a line for each machine that the run was to change, and could not reach.
 pub(super) fn unreachable(situation: &Situation<'_>) -> Vec<String> {
-    let line = |machine: &Machine| match &machine.reach {
-        // If no machine is reachable, the cause is probably on the workstation. Advice to replace a member
-        // would not help either, because that needs a quorum.
-        Reach::Unreachable(cause)
-            if machine.intent.is_managed() && situation.reachable().next().is_none() =>
-        {
-            Some(format!("{} is unreachable over SSH: {cause}", machine.name))
-        }
-        Reach::Unreachable(cause) if machine.intent.is_managed() && machine.direct_report.is_some() => {
-            Some(format!(
-                "{} is healthy, but its host is unreachable over SSH: {cause}. Restore SSH access to the \
-                 host, and run the command again",
-                machine.name
-            ))
-        }
-        Reach::Unreachable(cause) if machine.intent.is_managed() => Some(format!(
-            "{} is unreachable over SSH: {cause}. Run the command again when its host is back online. If the \
-             host is permanently lost, run {}",
-            machine.name,
-            situation.command("replace", &format!("{}=ADDRESS", machine.name))
-        )),
-        _ => None,
+    let line = |machine: &Machine| {
+        let (Reach::Unreachable(cause), true) = (&machine.reach, machine.intent.is_managed()) else {
+            return None;
+        };
+        let (name, retry) = (&machine.name, situation.retry(machine));
+        Some(if situation.reachable().next().is_none() {
+            // The cause is probably on the workstation. Advice to replace a member would not help either,
+            // because that needs a quorum.
+            format!("{name} is unreachable over SSH: {cause}")
+        } else if machine.direct_report.is_some() {
+            format!(
+                "{name} is healthy, but its host is unreachable over SSH: {cause}. Restore SSH access to the \
+                 host, and run {retry}"
+            )
+        } else {
+            format!(
+                "{name} is unreachable over SSH: {cause}. Run {retry} when its host is back online. If the \
+                 host is permanently lost, run {}",
+                situation.command("replace", &format!("{name}=ADDRESS"))
+            )
+        })
     };
     situation.world.machines.iter().filter_map(line).collect()
 }
@@ -109,18 +108,18 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
         ),
         Standing::DataLost if host.data == Data::None && host.failure.is_none() => {
             format!(
-                "{name} has no data. If its volume is not mounted, mount it and run the command again. \
-                 Otherwise run {replace_command}"
+                "{name} has no data. If its volume is not mounted, mount it and run {}. Otherwise run {replace_command}",
+                situation.retry(reachable.machine)
             )
         }
         Standing::DataLost if host.failure.is_none() => {
             format!("{name} has data that is incomplete or outdated. Run {replace_command}")
         }
-        _ if is_restartable(situation, reachable) => format!(
+        _ if hangs(situation, reachable) && quorum::may_stop(situation, reachable) => format!(
             "{name} {}. {log} on its host may show the cause. If the member hangs, restart \
              it with {}",
             state(host),
-            restart_command(situation, &[name])
+            situation.command("restart", name)
         ),
         // The members reject the workstation's certificate, which `no_quorum` reports. This member may be
         // healthy.
@@ -130,6 +129,8 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
         _ if rejects_workstation(situation, reachable.machine) => {
             format!("{name} {}. It may be healthy. {REJECTION_REMEDY}", state(host))
         }
+        // `no_quorum` names all such members at once.
+        _ if situation.serving_view.is_none() && host.is_old_copy => return None,
         // The member may lack only a quorum. Advice to replace it could cost the last good copy of the data.
         _ if situation.serving_view.is_none() && matches!(host.condition, Condition::NotServing(_)) => {
             format!("{name} {}. {log} on its host has details", state(host))
@@ -148,7 +149,7 @@ fn leftover(situation: &Situation<'_>, reachable: Reachable<'_>) -> Option<Strin
         _ if situation.run_state.started.contains(&reachable.index) => format!(
             "{name} differs from the cluster directory after its restart ({}). {} on its host shows what \
              overrides the settings",
-            host.restart_reasons.join(", "),
+            Difference::list(&host.restart_reasons),
             if situation.world.has_static_pods { log } else { "'systemctl cat kelson'" }
         ),
         _ => format!(
@@ -201,15 +202,19 @@ pub(super) fn no_quorum(situation: &Situation<'_>) -> String {
         Some(_) => "delete unfinished.json in the cluster directory, and run the command again".to_owned(),
         None => format!("run {}", situation.command("recover", "")),
     };
+    let copies = names(situation.reachable().filter(|reachable| reachable.host.is_old_copy), ", ");
+    let condition = match copies.is_empty() {
+        true => "If at least half of the voters are permanently lost".to_owned(),
+        false => format!(
+            "If you have the current disks of {copies}, start them on those. To continue from the copies"
+        ),
+    };
     let first_advice = advice_to_restart_hung(situation)
         .or_else(|| advice_to_readd_leaving_member(situation))
         .or_else(|| advice_to_readd_unlisted_voter(situation))
         .map(|advice| advice + ". ")
         .unwrap_or_default();
-    format!(
-        "no member is healthy: {}. {first_advice}If at least half of the voters are permanently lost, {remedy}",
-        describe_non_serving(situation)
-    )
+    format!("no member is healthy: {}. {first_advice}{condition}, {remedy}", describe_non_serving(situation))
 }
 
 /// Returns the advice to add back a member that an unfinished removal has stopped, if there is one. The
@@ -231,13 +236,10 @@ fn advice_to_readd_leaving_member(situation: &Situation<'_>) -> Option<String> {
 /// is one. An interrupted `remove` leaves such a member stopped, with its data intact. No other command
 /// connects to its machine, so the member list is the only evidence of it.
 fn advice_to_readd_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
-    let view = situation.newest_view()?;
-    let is_unlisted = |entry: &&Entry| {
-        entry.suffrage == Suffrage::Voter
-            && !situation.is_in_directory(view, entry)
-            && !situation.is_excluded(entry)
-    };
-    let name = view.members.iter().find(is_unlisted)?.label();
+    let view = situation.world.newest_view()?;
+    let is_unlisted =
+        |entry: &&Entry| !situation.is_in_directory(view, entry) && !situation.is_excluded(entry);
+    let name = view.voters().find(is_unlisted)?.label();
     Some(format!(
         "The cluster also has the voter {name}, which is missing from the cluster directory. If its removal \
          was interrupted, first add it back with {}",
@@ -248,21 +250,26 @@ fn advice_to_readd_unlisted_voter(situation: &Situation<'_>) -> Option<String> {
 /// Returns the advice to restart the members that hang, if there are any. It loses nothing, so it precedes
 /// every other remedy.
 pub(super) fn advice_to_restart_hung(situation: &Situation<'_>) -> Option<String> {
-    let hung_machines = situation.managed().filter(|reachable| is_restartable(situation, *reachable));
-    let names: Vec<_> = hung_machines.map(|reachable| reachable.machine.name.as_str()).collect();
-    (!names.is_empty()).then(|| {
-        format!("First restart the unresponsive members with {}", restart_command(situation, &names))
+    let hung = situation.managed().filter(|reachable| hangs(situation, *reachable));
+    let (spared, needed): (Vec<_>, Vec<_>) =
+        hung.partition(|reachable| quorum::may_stop(situation, *reachable));
+    if !spared.is_empty() {
+        let command = situation.command("restart", &names(spared, " "));
+        return Some(format!("First restart the unresponsive members with {command}"));
+    }
+    // These may be a quorum that only the workstation cannot query, so no command stops them.
+    (!needed.is_empty() && situation.serving_view.is_none()).then(|| {
+        format!("If clients get no response from {} either, restart each on its host", names(needed, ", "))
     })
 }
 
-/// Whether a member hangs, and a restart is safe and has not been tried in this run.
-fn is_restartable(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+/// Whether a member hangs, and a restart has not been tried in this run.
+fn hangs(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
     reachable.host.is_hung()
         && situation.world.lockout.is_none()
         && !rejects_workstation(situation, reachable.machine)
         && !situation.run_state.started.contains(&reachable.index)
         && situation.standing(reachable) == Standing::Member
-        && quorum::may_stop(situation, reachable)
 }
 
 fn rejects_workstation(situation: &Situation<'_>, machine: &Machine) -> bool {
@@ -280,7 +287,6 @@ pub(super) fn halted_rollout(
         Reach::Reachable(host) => state(host),
         Reach::Unreachable(cause) | Reach::Foreign(cause) => format!("is unreachable over SSH ({cause})"),
     };
-    let names: Vec<_> = remaining.iter().map(|reachable| reachable.machine.name.as_str()).collect();
     let advice = match rejects_workstation(situation, machine) {
         true => REJECTION_REMEDY.to_owned(),
         false => format!("Find the cause with {} on its host, correct it", situation.world.log_command()),
@@ -289,12 +295,8 @@ pub(super) fn halted_rollout(
         "{} was healthy when this command began, but now {finding}. The other members could fail in the same \
          way, so these were not restarted: {}. {advice}, and run the command again",
         machine.name,
-        names.join(", ")
+        names(remaining.iter().copied(), ", ")
     )
-}
-
-fn restart_command(situation: &Situation<'_>, names: &[&str]) -> String {
-    situation.command("restart", &names.join(" "))
 }
 
 /// Describes the members that do not serve.

@@ -52,7 +52,10 @@ fn before_start(situation: &Situation<'_>, reachable: Reachable<'_>) {
 
 fn before_bootstrap(situation: &Situation<'_>, reachable: Reachable<'_>) {
     let world = situation.world;
-    assert!(world.lacks_bootstrap_record && situation.newest_view().is_none(), "the cluster has run before");
+    assert!(
+        world.lacks_bootstrap_record && situation.world.newest_view().is_none(),
+        "the cluster has run before"
+    );
     assert_eq!(world.hosts().count(), world.machines.len(), "a machine may hold a cluster's data");
     assert!(reachable.host.data == Data::None && !reachable.host.is_running(), "the machine is in use");
 }

@@ -13,8 +13,8 @@ pub(super) fn majority(voters: usize) -> usize {
 
 /// Returns the number of voters: from a member's report, or else from the cluster directory.
 pub(super) fn voter_count(situation: &Situation<'_>) -> usize {
-    match situation.newest_view() {
-        Some(view) => view.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter).count(),
+    match situation.world.newest_view() {
+        Some(view) => view.voters().count(),
         None => (0..situation.world.machines.len()).filter(|index| votes(situation, *index)).count(),
     }
 }
@@ -22,7 +22,7 @@ pub(super) fn voter_count(situation: &Situation<'_>) -> usize {
 /// Whether the member of `machine` is a voter: by a member's report, or else by the cluster directory.
 pub(super) fn votes(situation: &Situation<'_>, machine: usize) -> bool {
     let machine = &situation.world.machines[machine];
-    match situation.newest_view() {
+    match situation.world.newest_view() {
         Some(view) => {
             Situation::entry_in(view, machine).is_some_and(|entry| entry.suffrage == Suffrage::Voter)
         }
@@ -34,13 +34,13 @@ pub(super) fn votes(situation: &Situation<'_>, machine: usize) -> bool {
 /// one of them is connected to, including itself. A plain count would include voters that reach each other
 /// only through `absent_member`.
 pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&Entry>) -> usize {
-    let serving_machines = situation
-        .reachable()
-        .filter(|reachable| reachable.host.is_serving() && votes(situation, reachable.index));
-    let mut views: Vec<&View> =
-        serving_machines.filter_map(|reachable| reachable.host.view.as_ref()).collect();
-    views
-        .retain(|view| absent_member.is_none_or(|absent_member| absent_member.id != view.identity.member_id));
+    let views: Vec<_> = serving(situation)
+        .filter(|(index, view)| {
+            votes(situation, *index)
+                && absent_member.is_none_or(|absent| absent.id != view.identity.member_id)
+        })
+        .map(|(_, view)| view)
+        .collect();
     let group_size =
         |hub: &&View| views.iter().filter(|other| is_connected(hub, &other.identity.member_id)).count();
     views.iter().map(group_size).max().unwrap_or(0)
@@ -49,13 +49,14 @@ pub(super) fn serving_without(situation: &Situation<'_>, absent_member: Option<&
 /// Returns the most voters that a serving member is connected to, whether or not their machines are
 /// reachable.
 pub(super) fn connected_voters(situation: &Situation<'_>) -> usize {
-    let is_connected_voter = |entry: &&Entry| entry.suffrage == Suffrage::Voter && entry.is_connected;
-    let serving_machines = situation.reachable().filter(|reachable| reachable.host.is_serving());
-    serving_machines
-        .filter_map(|reachable| reachable.host.view.as_ref())
-        .map(|view| view.members.iter().filter(is_connected_voter).count())
-        .max()
-        .unwrap_or(0)
+    let counts = serving(situation).map(|(_, view)| view.voters().filter(|entry| entry.is_connected).count());
+    counts.max().unwrap_or(0)
+}
+
+/// Returns the index and the report of each reachable machine whose member serves.
+fn serving<'a>(situation: &Situation<'a>) -> impl Iterator<Item = (usize, &'a View)> + use<'a> {
+    let machines = situation.reachable().filter(|reachable| reachable.host.is_serving());
+    machines.filter_map(|reachable| Some((reachable.index, reachable.host.view.as_ref()?)))
 }
 
 /// Whether the cluster keeps a serving quorum without the member of `machine`.
@@ -83,7 +84,7 @@ pub(super) fn may_stop(situation: &Situation<'_>, Reachable { index, machine, ho
         // A member that does not respond to the workstation may still vote. It is stopped only if no healthy
         // member is connected to it, or if too few voters run for any quorum.
         Condition::Unknown(_) => match situation.entry(machine) {
-            Some(entry) => !has_serving_peer(situation, entry),
+            Some(entry) => !serving(situation).any(|(_, view)| is_connected(view, &entry.id)),
             None => {
                 voters == 1 || possibly_serving(situation) + unobserved_voters(situation) < majority(voters)
             }
@@ -104,14 +105,6 @@ pub(super) fn possibly_serving(situation: &Situation<'_>) -> usize {
 fn unobserved_voters(situation: &Situation<'_>) -> usize {
     let machines = situation.world.machines.iter().enumerate();
     machines.filter(|(index, machine)| votes(situation, *index) && machine.host().is_none()).count()
-}
-
-/// Whether any serving member has a connection to the member `entry`.
-fn has_serving_peer(situation: &Situation<'_>, entry: &Entry) -> bool {
-    let serving_machines = situation.reachable().filter(|reachable| reachable.host.is_serving());
-    serving_machines
-        .filter_map(|reachable| reachable.host.view.as_ref())
-        .any(|view| is_connected(view, &entry.id))
 }
 
 fn is_connected(view: &View, id: &str) -> bool {

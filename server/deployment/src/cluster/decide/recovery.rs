@@ -1,10 +1,8 @@
 //! Decides the first half of `restore` and `recover`, which stops the old cluster and replaces its data.
 //!
 //! * `restore` stops every member, and restores the snapshot on each voter.
-//! * `recover` first starts the stopped members that could rejoin the old cluster, to check that it really
-//!   has no quorum. It then stops every member, reads the end of each log, and starts the member with the
-//!   newest log once with `--force-new-cluster`. This start *forces* the member. When that member is healthy,
-//!   the data of all other members is moved aside.
+//! * `recover` starts the member with the newest log once with `--force-new-cluster`. This start *forces* the
+//!   member. [`Phase`] has the course.
 //!
 //! The *survivors* are the members that still have their data, and that `recover` could therefore force. *The
 //! survivor*, in the singular, is the one that it has chosen. To *halt* a member is to stop its service and
@@ -19,9 +17,9 @@ use std::collections::BTreeSet;
 
 use super::outcome;
 use super::quorum::{majority, possibly_serving, voter_count, votes};
-use super::situation::{Reachable, Situation};
+use super::situation::{Reachable, Situation, names};
 use crate::cluster::world::{
-    Condition, Data, Entry, HostState, Intent, Machine, Next, Recovery, Role, Step, Suffrage, View,
+    Condition, Data, Entry, HostState, Intent, Machine, Next, Recovery, Role, Step, View,
 };
 
 /// Refuses a recovery while members that it cannot stop serve as a quorum. They would continue acknowledging
@@ -29,13 +27,12 @@ use crate::cluster::world::{
 pub(super) fn quorum_out_of_reach(situation: &Situation<'_>) -> Option<String> {
     situation.pending_recovery()?;
     situation.world.serving_views().find_map(|view| {
-        let voters = view.members.iter().filter(|entry| entry.suffrage == Suffrage::Voter);
         let keeps_running = |entry: &&Entry| {
             let is_up = entry.is_connected || entry.id == view.identity.member_id;
             is_up && !situation.reachable().any(|reachable| runs(reachable, view, entry))
         };
-        let names: Vec<_> = voters.clone().filter(keeps_running).map(Entry::label).collect();
-        (names.len() >= majority(voters.count())).then(|| {
+        let names: Vec<_> = view.voters().filter(keeps_running).map(Entry::label).collect();
+        (names.len() >= majority(view.voters().count())).then(|| {
             format!(
                 "the cluster has a quorum of healthy members that this command cannot stop ({}), so a \
                  recovery would result in two clusters. Restore SSH access to their hosts, and do not name \
@@ -97,7 +94,8 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     if situation.world.serving_views().next().is_some() {
         // A forced start would stop a working cluster, which can replace its lost members without loss.
         Some(format!(
-            "the cluster has a quorum, so there is nothing to force. {} shows what its members need",
+            "the cluster has a quorum, so there is nothing to force. {} shows what its members need. If it serves \
+             from copies of earlier disks, stop all members, and run this command with --from-copies",
             situation.command("apply", "--dry-run")
         ))
     } else if let Some(reachable) = situation.reachable().find(|reachable| reachable.host.has_missing_files())
@@ -111,8 +109,9 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
         // A quorum elects a leader with every acknowledged write, which a forced start cannot guarantee.
         Some(format!(
             "{} have their data and are a quorum, so the cluster can resume without data loss. {}. If the \
-             data of a member is corrupt, add --without NAME{cleanup_advice}",
-            names(&surviving_voters).join(", "),
+             data of a member is corrupt, add --without NAME. If the disks are copies from an earlier time, add \
+             --from-copies{cleanup_advice}",
+            names(surviving_voters, ", "),
             outcome::advice_to_restart_hung(situation).unwrap_or_else(|| format!(
                 "Start them with {}, and repair the network between them",
                 situation.command("apply", "")
@@ -148,14 +147,14 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
 /// would end the recovery halfway.
 fn uncounted_members(situation: &Situation<'_>) -> usize {
     let is_unknown = |name: &&String| !situation.world.machines.iter().any(|machine| machine.name == **name);
-    match situation.newest_view() {
+    match situation.world.newest_view() {
         Some(_) => 0,
         None => situation.goal.excluded_members.iter().filter(is_unknown).collect::<BTreeSet<_>>().len(),
     }
 }
 
 /// Whether the run has read the logs of a majority of the voters. The log of a removed member does not count,
-/// because the cluster has continued without that member.
+/// because the cluster has continued without that member. If one log is an old copy, the others may be too.
 pub(super) fn has_read_majority(situation: &Situation<'_>) -> bool {
     let counts = |reachable: &Reachable<'_>| {
         situation.run_state.log_ends.contains_key(&reachable.index)
@@ -166,7 +165,9 @@ pub(super) fn has_read_majority(situation: &Situation<'_>) -> bool {
     let run_state = situation.run_state;
     let has_unread_survivor =
         (run_state.survivor).is_some_and(|index| !run_state.log_ends.contains_key(&index));
-    !has_unread_survivor && survivors(situation).filter(counts).count() >= old_quorum(situation)
+    !has_unread_survivor
+        && run_state.copies.is_empty()
+        && survivors(situation).filter(counts).count() >= old_quorum(situation)
 }
 
 /// Returns the size of a quorum of the old cluster.
@@ -176,7 +177,12 @@ fn old_quorum(situation: &Situation<'_>) -> usize {
 
 /// Whether a survivor could be part of a quorum of the old cluster, if it were started.
 fn can_rejoin(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
-    !has_moved(situation, reachable.machine) && !reachable.host.is_retired()
+    !has_moved(situation, reachable.machine) && !reachable.host.is_retired() && !is_copy(situation, reachable)
+}
+
+/// Whether a machine's data is a copy from an earlier time.
+fn is_copy(situation: &Situation<'_>, reachable: Reachable<'_>) -> bool {
+    reachable.host.is_old_copy || situation.run_state.copies.contains(&reachable.index)
 }
 
 /// Returns the reason to refuse `recover` if the old cluster has regained a quorum since the survivor was
@@ -190,7 +196,9 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
         return None;
     }
     let is_back = |reachable: &Reachable<'_>| {
-        let has_data = reachable.machine.intent.is_managed() && matches!(reachable.host.data, Data::Of(_));
+        let has_data = reachable.machine.intent.is_managed()
+            && matches!(reachable.host.data, Data::Of(_))
+            && !is_copy(situation, *reachable);
         let may_serve = matches!(reachable.host.condition, Condition::Serving | Condition::Unknown(_));
         let could_vote = reachable.machine.role != Role::Replica && !has_moved(situation, reachable.machine);
         reachable.index != index && could_vote && (has_data || may_serve)
@@ -214,13 +222,9 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
              the data of {name}, stop the members of the old cluster, and add --without {others}",
             situation.command("replace", &survivor.name),
             name = survivor.name,
-            others = names(&returned_voters).join(",")
+            others = names(returned_voters, ",")
         )
     })
-}
-
-fn names<'a>(machines: &[Reachable<'a>]) -> Vec<&'a str> {
-    machines.iter().map(|reachable| reachable.machine.name.as_str()).collect()
 }
 
 /// Whether a member reports that it is the only member of its cluster.
@@ -232,11 +236,44 @@ fn is_alone(host: &HostState) -> bool {
 pub(super) fn next(situation: &Situation<'_>) -> Option<Next> {
     Some(match situation.pending_recovery()? {
         Recovery::Restore { cluster_id } => Next::Do(restore(situation, cluster_id)),
-        Recovery::Force => match forced_survivor(situation) {
-            Some(survivor) => force(situation, survivor),
-            None => choose_survivor(situation),
+        Recovery::Force => match Phase::of(situation) {
+            Phase::CheckingQuorum(next) => next,
+            Phase::Halting(halt) => Next::Do(halt),
+            Phase::ReadingLogs(unread) => Next::Do(Step::ReadLog(unread.index)),
+            Phase::Forcing(survivor) => force(situation, survivor),
+            Phase::ClearingOthers(survivor) => Next::Do(clear_others(situation, survivor)),
         },
     })
+}
+
+/// How far `recover` has come. A run passes through the phases in this order.
+enum Phase<'a> {
+    /// The members that could rejoin the old cluster are started, to check that it really has no quorum.
+    CheckingQuorum(Next),
+    /// Every member is halted, because the log of a running one could grow after it was read.
+    Halting(Step),
+    /// The end of each survivor's log is read.
+    ReadingLogs(Reachable<'a>),
+    /// The survivor is forced. The others keep their data, so that one of them can be forced if it fails.
+    Forcing(Reachable<'a>),
+    /// The survivor serves, and the data of all other members is moved aside.
+    ClearingOthers(Reachable<'a>),
+}
+
+impl<'a> Phase<'a> {
+    fn of(situation: &Situation<'a>) -> Self {
+        let is_unread =
+            |reachable: &Reachable<'_>| !situation.run_state.log_ends.contains_key(&reachable.index);
+        match forced_survivor(situation) {
+            Some(survivor) if survivor.host.is_serving() => Self::ClearingOthers(survivor),
+            Some(survivor) => Self::Forcing(survivor),
+            None => check_quorum(situation)
+                .map(Self::CheckingQuorum)
+                .or_else(|| halt_all_but(situation, None).map(Self::Halting))
+                .or_else(|| survivors(situation).find(is_unread).map(Self::ReadingLogs))
+                .unwrap_or_else(|| Self::Forcing(newest_survivor(situation))),
+        }
+    }
 }
 
 /// Returns the next step of a restore whose data gets `cluster_id`. All members stop first. Otherwise the old
@@ -286,91 +323,76 @@ fn forced_survivor<'a>(situation: &Situation<'a>) -> Option<Reachable<'a>> {
     })
 }
 
-/// Returns the next step towards forcing the member with the newest log.
+/// Returns what the check for a quorum does next, until the run halts the first member that has not moved.
 ///
-/// The members that have data and could rejoin the old cluster are started first, because only a running
-/// member reports how many voters the cluster has. If the run relied on the count in the cluster directory,
-/// it could force a new cluster although the remaining members are a quorum. This check ends when the run
-/// halts the first member that has not moved.
-fn choose_survivor(situation: &Situation<'_>) -> Next {
+/// Only a running member reports how many voters the cluster has. If the run relied on the count in the
+/// cluster directory, it could force a new cluster although the remaining members are a quorum.
+fn check_quorum(situation: &Situation<'_>) -> Option<Next> {
     let run_state = situation.run_state;
-    let is_checking_for_quorum =
-        run_state.halted.iter().all(|index| situation.world.machines[*index].has_moved);
-    if is_checking_for_quorum {
-        let is_untried = |reachable: &Reachable<'_>| {
-            // Only the survivor's status report shows whether an interrupted run has already forced it. So a
-            // survivor that hangs without reporting is restarted.
-            let may_be_forced_unseen = run_state.survivor == Some(reachable.index)
-                && reachable.host.is_hung()
-                && reachable.host.view.is_none();
-            let may_have_quorum =
-                can_rejoin(situation, *reachable) || run_state.survivor == Some(reachable.index);
-            (!reachable.host.is_running() || may_be_forced_unseen)
-                && may_have_quorum
-                && !run_state.started.contains(&reachable.index)
-        };
-        if let Some(reachable) = survivors(situation).find(is_untried) {
-            return Next::Do(Step::Start(reachable.index));
-        }
-        let is_undecided = |reachable: &Reachable<'_>| {
-            let is_starting = run_state.started.contains(&reachable.index)
-                && !matches!(reachable.host.condition, Condition::NotServing(_));
-            reachable.host.failure.is_none() && (is_starting || reachable.host.is_in_transition())
-        };
-        if let Some(reachable) = survivors(situation).find(is_undecided) {
-            return Next::Wait(format!("{} to find out whether it has a quorum", reachable.machine.name));
-        }
+    if run_state.halted.iter().any(|index| !situation.world.machines[*index].has_moved) {
+        return None;
     }
-    // The log of a running member could grow after it was read.
-    if let Some(halt) = halt_all_but(situation, None) {
-        return Next::Do(halt);
+    let is_untried = |reachable: &Reachable<'_>| {
+        let Reachable { index, host, .. } = *reachable;
+        let is_survivor = run_state.survivor == Some(index);
+        // Only the survivor's status report shows whether an interrupted run has already forced it. So a
+        // survivor that hangs without reporting is restarted.
+        let may_be_forced_unseen = is_survivor && host.is_hung() && host.view.is_none();
+        (!host.is_running() || may_be_forced_unseen)
+            && (can_rejoin(situation, *reachable) || is_survivor)
+            && !run_state.started.contains(&index)
+    };
+    if let Some(reachable) = survivors(situation).find(is_untried) {
+        return Some(Next::Do(Step::Start(reachable.index)));
     }
-    if let Some(unread_survivor) =
-        survivors(situation).find(|reachable| !run_state.log_ends.contains_key(&reachable.index))
-    {
-        return Next::Do(Step::ReadLog(unread_survivor.index));
-    }
-    // The newest log wins, because an older log could be missing acknowledged writes. Among equal logs a
-    // voter wins, because its role need not change. A removed member comes last, because its log may belong
-    // to a cluster that an earlier recovery abandoned.
-    let newest_survivor = survivors(situation).max_by_key(|reachable| {
-        (!reachable.host.was_removed, run_state.log_ends.get(&reachable.index), reachable.machine.role)
-    });
-    Next::Do(Step::Force(newest_survivor.expect("`refusal` has found a survivor").index))
+    let is_undecided = |Reachable { index, host, .. }: &Reachable<'_>| {
+        let is_starting =
+            run_state.started.contains(index) && !matches!(host.condition, Condition::NotServing(_));
+        host.failure.is_none() && (is_starting || host.is_in_transition())
+    };
+    let name = &survivors(situation).find(is_undecided)?.machine.name;
+    Some(Next::Wait(format!("{name} to find out whether it has a quorum")))
 }
 
-/// Returns the next step after the forced start of `survivor`.
+/// Returns the survivor to force.
+///
+/// The newest log wins, because an older log could be missing acknowledged writes. Among equal logs a voter
+/// wins, because its role need not change. A removed member comes last, because its log may belong to a
+/// cluster that an earlier recovery abandoned.
+fn newest_survivor<'a>(situation: &Situation<'a>) -> Reachable<'a> {
+    let newest = survivors(situation).max_by_key(|Reachable { index, machine, host }| {
+        (!host.was_removed, situation.run_state.log_ends.get(index), machine.role)
+    });
+    newest.expect("`refusal` has found a survivor")
+}
+
+/// Returns what to do until `survivor` serves as a cluster of one.
 fn force(situation: &Situation<'_>, survivor: Reachable<'_>) -> Next {
-    let name = &survivor.machine.name;
-    // The others keep their data until the survivor serves. If it fails, one of them can still be forced.
-    if survivor.host.is_serving() {
-        // A forced member keeps its old peer URLs in the member list. If its address has changed, update
-        // them, because the members that are added next could not reach it otherwise.
-        if situation.is_listed_elsewhere(survivor.machine) {
-            return Next::Do(Step::UpdateMember(survivor.index));
-        }
-        let is_left_over = |reachable: &Reachable<'_>| {
-            reachable.index != survivor.index && reachable.host.data != Data::None
-        };
-        return Next::Do(
-            situation
-                .reachable()
-                .find(is_left_over)
-                .map_or(Step::Switch, |reachable| Step::SetAside(reachable.index)),
-        );
-    }
-    match (&survivor.host.failure, situation.run_state.forced) {
-        (Some(failure), _) => Next::Refuse(format!(
+    let (name, index) = (&survivor.machine.name, survivor.index);
+    match &survivor.host.failure {
+        _ if forced_survivor(situation).is_none() => Next::Do(Step::Force(index)),
+        Some(failure) => Next::Refuse(format!(
             "the survivor {name} {failure}. Correct the cause, and run the command again. To recover from \
              another member, add --without {name}"
         )),
-        (None, Some(_)) => outcome::wait_for(survivor),
+        None if situation.run_state.forced.is_some() => outcome::wait_for(survivor),
         // An earlier, interrupted run forced the survivor, which is not healthy now. Force the same member
         // again, because choosing another would lose the writes that it has acknowledged since.
-        (None, None) => {
-            Next::Do(halt_all_but(situation, Some(survivor.index)).unwrap_or(Step::Force(survivor.index)))
-        }
+        None => Next::Do(halt_all_but(situation, Some(index)).unwrap_or(Step::Force(index))),
     }
+}
+
+/// Returns the next step once the forced `survivor` serves.
+fn clear_others(situation: &Situation<'_>, survivor: Reachable<'_>) -> Step {
+    // A forced member keeps its old peer URLs in the member list. If its address has changed, update them,
+    // because the members that are added next could not reach it otherwise.
+    if situation.is_listed_elsewhere(survivor.machine) {
+        return Step::UpdateMember(survivor.index);
+    }
+    let mut others = situation.reachable().filter(|reachable| reachable.index != survivor.index);
+    others
+        .find(|other| other.host.data != Data::None)
+        .map_or(Step::Switch, |other| Step::SetAside(other.index))
 }
 
 /// Returns the step that halts the next machine other than `exception`. A member that is already stopped is

@@ -4,7 +4,7 @@
 use kelson_shared::base::version::{KELSON_VERSION, PREVIOUS_RELEASE, is_too_old, skips_a_release};
 
 use super::situation::Situation;
-use crate::cluster::world::{THE_BINARY, World, version_numbers};
+use crate::cluster::world::{Difference, World, version_numbers};
 
 /// Returns why the releases rule the run out, if they do.
 pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
@@ -12,7 +12,7 @@ pub(super) fn refusal(situation: &Situation<'_>) -> Option<String> {
     if situation.goal.recovery.is_some() {
         return recovery_refusal(world);
     }
-    let installs = world.hosts().any(|host| host.outdated.iter().any(|item| item == THE_BINARY));
+    let installs = world.hosts().any(|host| host.outdated.contains(&Difference::Binary));
     let binary = world.binary_version.as_deref().filter(|_| installs);
     if let Some(binary) = binary.filter(|binary| is_too_old(binary)) {
         return Some(format!(

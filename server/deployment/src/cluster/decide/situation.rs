@@ -36,9 +36,7 @@ pub(super) enum Standing {
 
 impl<'a> Situation<'a> {
     pub(super) fn new(world: &'a World, goal: &'a Goal, run_state: &'a RunState) -> Self {
-        let serving_hosts = world.hosts().filter(|host| host.is_serving());
-        let serving_view =
-            serving_hosts.filter_map(|host| host.view.as_ref()).max_by_key(|view| view.applied_index);
+        let serving_view = world.newest_view().filter(|_| world.hosts().any(HostState::is_serving));
         Self { world, goal, run_state, serving_view }
     }
 
@@ -53,19 +51,10 @@ impl<'a> Situation<'a> {
         self.reachable().filter(|reachable| reachable.machine.intent.is_managed())
     }
 
-    /// Returns the report with the newest member list, which may be outdated while no member serves.
-    pub(super) fn newest_view(&self) -> Option<&'a View> {
-        let views = self.reachable().filter_map(|reachable| reachable.host.view.as_ref());
-        self.serving_view.or(views.max_by_key(|view| view.applied_index))
-    }
-
     /// Returns the run's `restore` or `recover`, until
     /// [`Step::Switch`](crate::cluster::world::Step::Switch) has ended its first half.
     pub(super) fn pending_recovery(&self) -> Option<&'a Recovery> {
-        match self.run_state.has_switched {
-            true => None,
-            false => self.goal.recovery.as_ref(),
-        }
+        self.goal.recovery.as_ref().filter(|_| !self.run_state.has_switched)
     }
 
     /// Whether the command adds, replaces or removes a member.
@@ -78,17 +67,17 @@ impl<'a> Situation<'a> {
     /// Whether the cluster lists the member of `machine` at another address than the machine has.
     pub(super) fn is_listed_elsewhere(&self, machine: &Machine) -> bool {
         let entry = self
+            .world
             .newest_view()
             .and_then(|view| view.members.iter().find(|entry| has_data_of(machine, view, entry)));
-        entry.is_some_and(|entry| !entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url)))
+        entry.is_some_and(|entry| !machine.is_at(entry))
     }
 
     /// Returns the entry of `view` for `machine`. The entry is found by the machine's peer URL, or else by
     /// the ids in the machine's data.
     pub(super) fn entry_in(view: &'a View, machine: &Machine) -> Option<&'a Entry> {
-        let has_url = |entry: &&Entry| entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url));
-        let has_data = |entry: &&Entry| has_data_of(machine, view, entry);
-        view.members.iter().find(has_url).or_else(|| view.members.iter().find(has_data))
+        let entry = view.members.iter().find(|entry| machine.is_at(entry));
+        entry.or_else(|| view.members.iter().find(|entry| has_data_of(machine, view, entry)))
     }
 
     /// Returns the current entry for `machine`.
@@ -105,9 +94,7 @@ impl<'a> Situation<'a> {
 
     /// Whether the command removes the member `entry`, or excludes it with `--without`.
     pub(super) fn is_excluded(&self, entry: &Entry) -> bool {
-        let mut leaving_machines =
-            self.world.machines.iter().filter(|machine| machine.intent == Intent::Leave);
-        leaving_machines.any(|machine| entry.peer_urls.iter().any(|url| machine.peer_urls.contains(url)))
+        self.world.machines.iter().any(|machine| machine.intent == Intent::Leave && machine.is_at(entry))
             || self.goal.excluded_members.iter().any(|word| word == entry.label())
     }
 
@@ -136,6 +123,15 @@ impl<'a> Situation<'a> {
         }
     }
 
+    /// Returns what to run once the cause of a finding about `machine` is gone. A command for one member is
+    /// not repeated for the sake of another.
+    pub(super) fn retry(&self, machine: &Machine) -> String {
+        match machine.intent == Intent::Keep && self.changes_members() {
+            true => self.command("apply", ""),
+            false => "the command again".to_owned(),
+        }
+    }
+
     /// Returns the quoted command line of the subcommand `verb`, with `operands` after the cluster directory.
     pub(super) fn command(&self, verb: &str, operands: &str) -> String {
         let line = format!("kelson cluster {verb} {} {operands}", self.world.directory);
@@ -143,10 +139,15 @@ impl<'a> Situation<'a> {
     }
 }
 
+/// Returns the names of the members of `machines`, with `separator` between them.
+pub(super) fn names<'a>(machines: impl IntoIterator<Item = Reachable<'a>>, separator: &str) -> String {
+    let names: Vec<_> = machines.into_iter().map(|reachable| reachable.machine.name.as_str()).collect();
+    names.join(separator)
+}
+
 /// Whether `machine` has the data of the member `entry`, in the cluster that `view` describes.
 fn has_data_of(machine: &Machine, view: &View, entry: &Entry) -> bool {
-    let identity = machine.host().and_then(HostState::identity);
-    identity.is_some_and(|identity| {
+    machine.identity().is_some_and(|identity| {
         identity.cluster_id == view.identity.cluster_id && identity.member_id == entry.id
     })
 }

@@ -5,14 +5,15 @@ use std::fmt;
 use std::path::Path;
 
 use crate::cluster::desired::{DesiredMember, Scope};
-use crate::cluster::observe::FORCE;
+use crate::cluster::observe::{FORCE, Held};
 use crate::cluster::remote::facts::Facts;
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::MEMBER_SETTINGS;
 use crate::setup::environment::{CLUSTER_STATE, CLUSTER_TOKEN, INITIAL_CLUSTER, PEER_URLS};
 use crate::setup::secrets::CLUSTER_ID_FILE;
 use crate::setup::settings::{DEFAULT_DATA_DIR, delivered_path};
-use crate::setup::{peer_list, revocation, trust_log};
+use crate::setup::trust_log::{self, Change};
+use crate::setup::{peer_list, revocation};
 
 /// The variables that commands own. The record leaves them out, and the cluster directory's values count.
 const UNRECORDED: [&str; 13] = [
@@ -70,6 +71,23 @@ impl Item {
             .collect()
     }
 
+    /// Returns the item that a command has given a new value, if `change` says so.
+    pub(super) fn changed_by(change: Change<'_>) -> Option<Self> {
+        match change {
+            Change::Set { variable } => Some(Self::Variable(variable.to_owned())),
+            Change::Replaced { file } => Some(Self::File(file.to_owned())),
+            _ => None,
+        }
+    }
+
+    /// Adds this item to those that a machine does not get.
+    pub(super) fn hold_in(&self, held: &mut Held) {
+        match self {
+            Self::Variable(name) => held.variables.insert(name.clone()),
+            Self::File(path) => held.files.insert(path.clone()),
+        };
+    }
+
     pub(super) fn is_place(&self) -> bool {
         self.default_place().is_some()
     }
@@ -83,9 +101,7 @@ impl Item {
 
     pub(super) fn on_machine(&self, facts: &Facts) -> Value {
         match self {
-            Self::Variable(name) => {
-                self.normalized(facts.settings.as_ref().and_then(|settings| settings.get(name)))
-            }
+            Self::Variable(name) => self.normalized(facts.variable(name)),
             Self::File(path) => facts.digests.get(path).cloned(),
         }
     }

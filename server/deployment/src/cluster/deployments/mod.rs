@@ -19,7 +19,7 @@ use self::item::{Item, Value};
 use self::record::{Mark, Record, Standing};
 use self::rules::{Difference, Doubt, Occasion, Verdict};
 use super::desired::Scope;
-use super::observe::{Held, ReadsFacts, Site, reverting_flag};
+use super::observe::{Held, ReadsFacts, Site, set_flag};
 use super::world::{Data, Intent};
 use crate::setup::certificate::Certificate;
 use crate::setup::peer_list;
@@ -100,10 +100,11 @@ impl Deployments {
             let is_current = recorded_sites.all(|site| self.unsettled(site).is_empty());
             self.trusts_copy = Some(self.claims.is_marked || !self.record.is_partial() || is_current);
         }
+        let older_items = sites.iter().flat_map(|site| self.items_older_than_record(site)).collect();
         for index in 0..sites.len() {
             let meant = self.logged_items(sites, index);
             self.meant.entry(index).or_default().extend(meant);
-            let held = self.judge(sites, index, directory);
+            let held = self.judge(sites, index, &older_items, directory);
             sites[index].hold(held);
         }
     }
@@ -245,20 +246,37 @@ impl Deployments {
         let logs =
             (0..sites.len()).filter(|other| is_asked(*other)).map(|other| &sites[other].facts.trust_log);
         let undelivered = logs.fold(site.wanted.log(), |lines: Log, log| lines.without(log));
-        let is_changed_by = |item: &Item, change: Change<'_>| match (item, change) {
-            (Item::Variable(own), Change::Set { variable }) => own == variable,
-            (Item::File(own), Change::Replaced { file }) => own == file,
-            (Item::Variable(own), Change::Member { name, .. }) => {
-                name == site.wanted.name && Scope::Address.has_variable(own)
-            }
-            _ => false,
+        let has_new_address = site.has_moved
+            || undelivered
+                .changes()
+                .any(|change| matches!(change, Change::Member { name, .. } if name == site.wanted.name));
+        let mut items = self.items(site);
+        items.retain(|item| {
+            has_new_address && matches!(item, Item::Variable(name) if Scope::Address.has_variable(name))
+        });
+        items.into_iter().chain(undelivered.changes().filter_map(Item::changed_by)).collect()
+    }
+
+    /// Returns the items for which the copy of the directory is older than what the record knows.
+    ///
+    /// A value without a line counts as a new edit. But the record lacks the values from before its beginning
+    /// or the first `apply`, those of the variables that commands own, and the outcome of a delivery without
+    /// a restart. There, a command's change that the machine has logged and the copy has not shows the age of
+    /// the copy.
+    fn items_older_than_record<R: ReadsFacts>(&self, site: &Site<R>) -> Vec<Item> {
+        if self.claims.allows_revert || !site.is_own() || !site.was_installed || site.intent == Intent::Leave
+        {
+            return Vec::new();
+        }
+        let (name, record) = (&site.wanted.name, &self.record);
+        let is_older = |item: &Item| {
+            let (installed, value) = (item.on_machine(&site.facts), item.in_member(&site.wanted));
+            let is_known = record.standing(name, item, &value).is_superseded
+                || (record.has_all_values(name, item) && !record.is_pending(name, item, &installed));
+            installed != value && !is_known && (value.is_some() || matches!(item, Item::Variable(_)))
         };
-        let is_logged = |item: &Item| {
-            let has_new_address =
-                site.has_moved && matches!(item, Item::Variable(name) if Scope::Address.has_variable(name));
-            has_new_address || undelivered.changes().any(|change| is_changed_by(item, change))
-        };
-        self.items(site).into_iter().filter(is_logged).collect()
+        let missed = site.wanted.log().missed(&site.facts.trust_log);
+        missed.changes().filter_map(Item::changed_by).filter(is_older).collect()
     }
 
     fn is_meant(&self, index: usize, item: &Item) -> bool {
@@ -276,7 +294,15 @@ impl Deployments {
         models.map(|(_, model)| self.record.standing(&model.wanted.name, item, &value)).collect()
     }
 
-    fn judge<R: ReadsFacts>(&self, sites: &[Site<R>], index: usize, directory: &str) -> Held {
+    /// Decides which of the directory's values the machine at `index` does not get. `older_items` are from
+    /// [`Self::items_older_than_record`].
+    fn judge<R: ReadsFacts>(
+        &self,
+        sites: &[Site<R>],
+        index: usize,
+        older_items: &BTreeSet<Item>,
+        directory: &str,
+    ) -> Held {
         let (site, mut held) = (&sites[index], Held::default());
         if !site.intent.is_managed() || site.remote.is_err() {
             return held;
@@ -290,7 +316,11 @@ impl Deployments {
             ));
         }
         let mut doubts = BTreeMap::<_, Vec<_>>::new();
-        for item in self.items(site) {
+        for item in older_items {
+            item.hold_in(&mut held);
+            doubts.entry(Doubt::MayPredateRecord).or_default().push(item.clone());
+        }
+        for item in self.items(site).difference(older_items).cloned() {
             let installed = item.on_machine(&site.facts);
             if installed == item.in_member(&site.wanted) && (site.was_installed || site.is_own()) {
                 continue;
@@ -325,10 +355,7 @@ impl Deployments {
             else {
                 continue;
             };
-            match &item {
-                Item::Variable(name) => held.variables.insert(name.clone()),
-                Item::File(path) => held.files.insert(path.clone()),
-            };
+            item.hold_in(&mut held);
             if let Verdict::Refuse(doubt) = verdict {
                 doubts.entry(doubt).or_default().push(item);
             }
@@ -366,7 +393,9 @@ fn refusal<R>(sites: &[Site<R>], index: usize, doubt: Doubt, items: &[Item], dir
             site.intent == Intent::Leave || item.in_member(&site.wanted) == item.in_member(wanted)
         });
         match item {
-            Item::Variable(name) if is_shared && !item.is_place() => Some(reverting_flag(wanted, name)),
+            Item::Variable(name) if is_shared && !item.is_place() => {
+                Some(set_flag(name, wanted.variables.get(name).map_or("", String::as_str)))
+            }
             _ => None,
         }
     };

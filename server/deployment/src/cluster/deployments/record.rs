@@ -229,8 +229,13 @@ impl Record {
 
     /// Whether the cluster is older than the record, so that a value without a line may be an old one.
     pub(super) fn is_partial(&self) -> bool {
-        let mut lines = self.members.values().flat_map(BTreeMap::values).flatten();
-        lines.any(|line| line.mark == Mark::Found)
+        self.members.values().flat_map(BTreeMap::values).flatten().any(|line| line.mark == Mark::Found)
+    }
+
+    /// Whether the record has every value that the member's `item` has had, beginning with its absence.
+    pub(super) fn has_all_values(&self, member: &str, item: &Item) -> bool {
+        let first = self.lines(member, item).find(|line| line.is_deployment());
+        first.is_some_and(|line| line.has(&None)) && !self.is_partial()
     }
 
     /// Whether the member's machine has had the current value, so that any other there is a later edit.

@@ -12,7 +12,7 @@
 //! | differs from an edit on the host | deploys it | keeps the host's | keep the host's |
 //!
 //! A command that would keep the host's value refuses instead if that is impossible or unsafe: if the host
-//! was reinstalled, if the value is the data or WAL directory, or if the later value came from `--set`.
+//! was reinstalled, or if the value is the data or WAL directory.
 //! `--allow-revert` and `--set` deploy an earlier value on purpose. No flag reverts a revocation, a renewed
 //! certificate or a change of the members.
 

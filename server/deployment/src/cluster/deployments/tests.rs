@@ -18,7 +18,7 @@ use crate::cluster::remote::facts::Facts;
 use crate::cluster::world::{Data, Identity, Intent};
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::{Directory, MEMBER_SETTINGS};
-use crate::setup::environment::with_setting;
+use crate::setup::environment::set_in;
 use crate::setup::settings::{Files, Unit, variables_in};
 use crate::setup::testing;
 use crate::setup::trust_log::{self, Change, Log};
@@ -42,14 +42,10 @@ fn value_in(files: &Files, item: &str) -> String {
 }
 
 fn set(files: &mut Files, item: &str, value: &str) {
-    let (path, contents) = match item {
-        "extra" => (item, value.to_owned()),
-        _ => (
-            MEMBER_SETTINGS,
-            with_setting(str::from_utf8(&files[MEMBER_SETTINGS]).unwrap(), item, value).unwrap(),
-        ),
-    };
-    files.insert(path.to_owned(), contents.into());
+    match item {
+        "extra" => drop(files.insert(item.to_owned(), value.into())),
+        _ => set_in(files, item, Some(value)).unwrap(),
+    }
 }
 
 #[derive(Clone, Default)]
@@ -135,34 +131,29 @@ impl Run {
 
     fn refusal(&self) -> Option<String> {
         let machines = observe::machines(&self.sites, "DIR", &BTreeSet::new());
-        let (undone, _) =
-            observe::undone_change(&self.sites, &machines, None, self.deployments.claims.allows_revert);
+        let undone = observe::undone_change(&self.sites, &machines, None);
         undone.or_else(|| machines.iter().find_map(|machine| machine.host()?.obstacle.clone()))
     }
 }
 
 impl Lab {
-    /// Returns empty machines, and the directory of `kelson init`.
-    fn new() -> (Self, Copy) {
-        let scratch = tempfile::tempdir().unwrap();
-        let members: Vec<_> = (0..MEMBERS).map(|index| format!("m{index}=10.0.0.{}", index + 1)).collect();
-        testing::run(scratch.path(), &format!("init {}", members.join(" ")));
-        let directory = Directory::open(scratch.path()).unwrap();
-        let members = Layout::read(&directory, Layout::locations(&directory).unwrap()).unwrap().members;
-        let mut copy: Copy = members.iter().map(|member| member.files.clone()).collect();
-        copy.iter_mut().for_each(|files| set(files, "extra", "initial"));
-        let machines = (0..MEMBERS).map(|_| Rc::default()).collect();
-        (Self { members, machines }, copy)
+    /// Returns a cluster that runs, and its directory from `kelson init`.
+    fn running() -> (Self, Copy) {
+        Self::running_with(Copy::clone)
     }
 
-    /// Returns a cluster that runs, and its directory.
-    fn running() -> (Self, Copy) {
-        let (lab, copy) = Self::new();
-        lab.machines.iter().for_each(|machine| machine.borrow_mut().has_data = true);
-        for (machine, files) in lab.machines.iter().zip(&copy) {
-            machine.borrow_mut().files.insert("peer-ca.crt".to_owned(), files["peer-ca.crt"].clone());
-        }
-        assert_eq!(lab.run(&copy, Command::Apply, Claims::default()), Ending::Done);
+    /// As [`Self::running`], but the first `apply` gets the copy that `change` returns.
+    fn running_with(change: impl Fn(&Copy) -> Copy) -> (Self, Copy) {
+        let scratch = tempfile::tempdir().unwrap();
+        testing::run(scratch.path(), "init m0=10.0.0.1 m1=10.0.0.2 m2=10.0.0.3");
+        let directory = Directory::open(scratch.path()).unwrap();
+        let members = Layout::read(&directory, Layout::locations(&directory).unwrap()).unwrap().members;
+        let copy =
+            edited(&members.iter().map(|member| member.files.clone()).collect(), ALL, "extra", "initial");
+        let files = Files::from([("peer-ca.crt".to_owned(), copy[0]["peer-ca.crt"].clone())]);
+        let machine = RefCell::new(Machine { has_data: true, files, ..Machine::default() });
+        let lab = Self { members, machines: (0..MEMBERS).map(|_| Rc::new(machine.clone())).collect() };
+        assert_eq!(lab.run(&change(&copy), Command::Apply, PLAIN), Ending::Done);
         (lab, copy)
     }
 
@@ -239,6 +230,16 @@ impl Lab {
 fn edited(copy: &Copy, members: &[usize], item: &str, value: &str) -> Copy {
     let mut copy = copy.clone();
     members.iter().for_each(|member| set(&mut copy[*member], item, value));
+    copy
+}
+
+/// Returns `copy` after a command such as `apply --set` has given `item` its `value`.
+fn commanded(copy: &Copy, item: &str, value: &str) -> Copy {
+    let change =
+        if item == "extra" { Change::Replaced { file: item } } else { Change::Set { variable: item } };
+    let (mut copy, line) = (edited(copy, ALL, item, value), change.line().unwrap() + "\n");
+    copy.iter_mut()
+        .for_each(|files| files.entry(trust_log::FILE.to_owned()).or_default().extend(line.bytes()));
     copy
 }
 
@@ -344,9 +345,7 @@ fn no_command_returns_to_an_earlier_or_failed_value_and_the_newest_copy_is_never
 fn a_return_to_an_earlier_value_needs_set_or_the_flag() {
     let (lab, old) = Lab::running();
     let restricted = edited(&old, ALL, "FIRST", "1");
-    let mut with_set = old.clone();
-    let line = Change::Set { variable: "FIRST" }.line().unwrap();
-    with_set.iter_mut().for_each(|files| drop(files.insert(trust_log::FILE.to_owned(), line.clone().into())));
+    let with_set = commanded(&old, "FIRST", "");
     for (claims_to_restrict, copy, claims) in [(PLAIN, &old, REVERT), (REVERT, &with_set, PLAIN)] {
         assert_eq!(lab.run(&restricted, Command::Apply, claims_to_restrict), Ending::Done);
         let Ending::Refused(refusal) = lab.run(&old, Command::Apply, PLAIN) else {
@@ -367,6 +366,49 @@ fn a_return_to_an_earlier_value_needs_set_or_the_flag() {
         lab.reinstall(2);
         assert_eq!(lab.run(copy, Command::Replace(2), PLAIN), Ending::Done);
         assert_eq!(lab.values("FIRST"), [""; 3]);
+    }
+}
+
+#[test]
+fn no_copy_from_before_the_record_or_the_first_apply_undoes_a_command() {
+    let unrecorded = ("ETCD_LISTEN_PEER_URLS", "https://0.0.0.0:2380");
+    let changes = [("FIRST", "1"), ("ETCD_COMPACT_NEAR_QUOTA", ""), ("extra", "new"), unrecorded];
+    for ((item, value), has_record) in
+        changes.into_iter().flat_map(|change| [(change, true), (change, false)])
+    {
+        let (lab, old) = Lab::running_with(|old| commanded(old, item, value));
+        lab.machines.iter().filter(|_| !has_record).for_each(|machine| machine.borrow_mut().record.clear());
+        assert_eq!(lab.run(&old, Command::Restart, PLAIN), Ending::Done);
+        assert!(
+            matches!(lab.run(&old, Command::Apply, PLAIN), Ending::Refused(refusal) if refusal.contains(item))
+        );
+        // A copy that agrees may lack the line, and the flag goes back on purpose.
+        assert_eq!(lab.run(&edited(&old, ALL, item, value), Command::Apply, PLAIN), Ending::Done);
+        assert_eq!(lab.run(&old, Command::Apply, REVERT), Ending::Done);
+    }
+}
+
+#[test]
+fn the_record_alone_judges_a_copy_that_lacks_a_later_command() {
+    let (lab, old) = Lab::running();
+    assert_eq!(lab.run(&commanded(&old, "FIRST", "1"), Command::Apply, PLAIN), Ending::Done);
+    assert!(matches!(lab.run(&old, Command::Apply, PLAIN), Ending::Refused(_)));
+    lab.lose_data(1);
+    assert_eq!(lab.run(&old, Command::Replace(1), PLAIN), Ending::Done);
+    assert_eq!(lab.values("FIRST"), ["1"; 3]);
+    assert_eq!(lab.run(&edited(&old, ALL, "FIRST", "2"), Command::Apply, PLAIN), Ending::Done);
+}
+
+#[test]
+fn a_lost_file_comes_only_from_a_copy_that_has_the_newest() {
+    let (lab, first) = Lab::running_with(|first| edited(first, ALL, "SECOND", "/etc/kelson/extra"));
+    let old = edited(&first, ALL, "SECOND", "/etc/kelson/extra");
+    let new = commanded(&old, "extra", "new");
+    assert_eq!(lab.run(&new, Command::Apply, PLAIN), Ending::Done);
+    lab.machines[0].borrow_mut().files.remove("extra");
+    for (copy, expected) in [(&old, ""), (&new, "new")] {
+        assert_eq!(lab.run(copy, Command::Restart, PLAIN), Ending::Done);
+        assert_eq!(lab.value(0, "extra"), expected);
     }
 }
 

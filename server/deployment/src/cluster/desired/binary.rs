@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow, bail};
-use kelson_shared::base::version::{RELEASE_BUILD, TUNED_BUILD, UNOPTIMIZED_BUILD};
+use kelson_shared::base::version::UNOPTIMIZED_BUILD;
 use kelson_shared::config::flags::usage;
 
 use crate::setup::digest::sha256_hex_of_file;
@@ -24,8 +24,7 @@ pub(crate) struct Binary {
     pub recipients: Recipients,
     /// The binary's release. `None` if it does not run on the workstation.
     pub version: Option<String>,
-    /// The kind of build that the binary says it is.
-    pub build: Option<&'static str>,
+    is_unoptimized: bool,
     digest: OnceLock<std::io::Result<String>>,
 }
 
@@ -44,20 +43,16 @@ impl Binary {
             path,
             recipients,
             version: version.map(str::to_owned),
-            build: [UNOPTIMIZED_BUILD, RELEASE_BUILD, TUNED_BUILD]
-                .into_iter()
-                .find(|build| description.contains(build)),
+            is_unoptimized: description.contains(UNOPTIMIZED_BUILD),
             digest: OnceLock::new(),
         })
     }
 
-    /// Returns the line about the kind of build, for a plan that installs the binary.
-    pub(crate) fn build_notice(&self) -> Option<String> {
-        self.build.map(|build| match build {
-            UNOPTIMIZED_BUILD => "The binary to install is an UNOPTIMIZED build, which is too slow for production. Pass a release build with --binary; see docs/install.md.".to_owned(),
-            RELEASE_BUILD => format!("The binary to install is a {build}. A {TUNED_BUILD} takes less CPU time; see docs/install.md."),
-            _ => format!("The binary to install is a {build}."),
-        })
+    /// Returns the warning for a plan that installs the binary, if that is not optimized.
+    pub(crate) fn build_warning(&self) -> Option<String> {
+        let text = "The binary to install is an UNOPTIMIZED build, which is too slow for production. Pass a release \
+                    build with --binary; see docs/install.md.";
+        self.is_unoptimized.then(|| text.to_owned())
     }
 
     /// Returns its SHA-256. Most runs install nothing, so the file is read only at the first call.

@@ -4,13 +4,14 @@
 //! A running member ignores files that it cannot load. So a wrong file would reach all members, and show only
 //! at their next start.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use kelson_shared::config::tls::{KeyPairFiles, Security, TlsSettings};
 use kelson_shared::config::tls_policy::Policy;
 use kelson_shared::tls::Acceptor;
+
+use crate::durable::private_directory;
 
 /// The name of a file in a member's directory, and its contents.
 type NamedFile<'a> = (&'a String, &'a Vec<u8>);
@@ -52,9 +53,4 @@ pub(super) fn check<'a>(
         }
     }
     Ok(())
-}
-
-/// Returns a temporary directory that no other user can enter.
-pub(super) fn private_directory() -> std::io::Result<tempfile::TempDir> {
-    tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir()
 }

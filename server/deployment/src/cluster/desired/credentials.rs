@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use time::OffsetDateTime;
 
 use super::Layout;
-use super::certificates::private_directory;
+use crate::durable::private_directory;
 use crate::setup::certificate::Certificate;
 use crate::setup::cluster_env::{ClusterEnv, file_at_top};
 use crate::setup::directory::Directory;

@@ -68,7 +68,7 @@ pub(crate) fn lacks_recipient(settings: &Variables) -> bool {
     has_key && !is_on(settings, "ETCD_ALLOW_PLAINTEXT_BACKUPS") && value(settings, RECIPIENT).is_none()
 }
 
-fn is_on(settings: &Variables, name: &str) -> bool {
+pub(super) fn is_on(settings: &Variables, name: &str) -> bool {
     value(settings, name).is_some_and(|text| quantity::boolean(text) == Ok(true))
 }
 

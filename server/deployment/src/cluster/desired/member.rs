@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail};
 use kelson_shared::base::encryption::KeySource;
 use kelson_shared::config::diagnostics::Note;
-use kelson_shared::config::flags::{quantity, suggest};
+use kelson_shared::config::flags::suggest;
 use kelson_shared::config::urls::Url;
 use kelson_shared::config::{Config, flags};
 
+use super::destinations::is_on;
 use super::{MemberLocation, certificates};
 use crate::cluster::world::Role;
 use crate::setup::certificate::Certificate;
@@ -51,6 +52,8 @@ pub(crate) struct DesiredMember {
     pub data_dir: String,
     /// Empty if the WAL is in the data directory.
     pub wal_dir: String,
+    /// `None` if the quota is disabled.
+    pub quota_bytes: Option<u64>,
     /// Whether the member bootstraps a new cluster if it has no data.
     pub bootstraps: bool,
     /// Whether it has `--self-add-instance`, with which it decides itself whether to return after a removal.
@@ -204,8 +207,6 @@ impl DesiredMember {
             urls.iter().filter(|url| url.is_tcp()).filter_map(|url| url.bind_address().ok()).collect()
         };
         let flattened = sources.flattened();
-        let is_witness =
-            flattened.get("ETCD_WITNESS").is_some_and(|value| quantity::boolean(value) == Ok(true));
         let key_path = match &config.storage.keys {
             KeySource::File(path) => Some(path.clone()),
             KeySource::None | KeySource::Command(_) => None,
@@ -233,7 +234,7 @@ impl DesiredMember {
             address,
             role: if config.has_replica_flag {
                 Role::Replica
-            } else if is_witness {
+            } else if is_on(&flattened, "ETCD_WITNESS") {
                 Role::Witness
             } else {
                 Role::Voter
@@ -247,6 +248,7 @@ impl DesiredMember {
             server_hosts,
             data_dir: absolute(&config.data_dir)?,
             wal_dir: config.wal_dir.as_deref().map(absolute).transpose()?.unwrap_or_default(),
+            quota_bytes: config.cluster.quota_backend_bytes,
             bootstraps: !config.cluster.joins_existing,
             has_instance: config.self_add.as_ref().is_some_and(|self_add| !self_add.instance.is_empty()),
             variables: sources.variables.clone(),
@@ -294,11 +296,8 @@ fn validate(sources: &Sources<'_>) -> anyhow::Result<Config> {
 
 fn unknown_variable(name: &str) -> String {
     let known: Vec<_> = flags::all().map(|flag| flag.name).collect();
-    let flag = name.trim_start_matches("ETCD_").to_lowercase().replace('_', "-");
-    match suggest::closest(&flag, &known) {
-        Some(flag) => {
-            format!("{name} is not a setting; did you mean ETCD_{}?", flag.to_uppercase().replace('-', "_"))
-        }
+    match suggest::closest(&settings::flag_of(name).unwrap_or_default(), &known) {
+        Some(flag) => format!("{name} is not a setting; did you mean {}?", settings::variable_of(flag)),
         None => format!("{name} is not a setting; see 'kelson help flags'"),
     }
 }

@@ -5,6 +5,7 @@ mod certificates;
 mod credentials;
 pub(super) mod destinations;
 mod member;
+pub(super) mod mistakes;
 pub(super) mod record;
 mod scope;
 
@@ -20,10 +21,10 @@ pub(super) use self::scope::Scope;
 use super::world::Role;
 use crate::setup::backup_key::ARCHIVE_KEY;
 use crate::setup::cluster_env::{self, ClusterEnv};
-use crate::setup::directory::{Directory, MEMBER_SETTINGS};
+use crate::setup::directory::Directory;
 use crate::setup::environment::{self, INITIAL_CLUSTER, listed_peers};
 use crate::setup::names::check_login;
-use crate::setup::settings;
+use crate::setup::{members, settings};
 
 /// The files of the directory that must never reach a machine.
 const WORKSTATION_KEYS: [&str; 3] = ["peer-ca.key", "client-ca.key", ARCHIVE_KEY];
@@ -149,15 +150,10 @@ pub(super) fn known_peers(
     directory: &Directory,
     locations: &[MemberLocation],
 ) -> anyhow::Result<BTreeSet<String>> {
-    let mut subdirectories: Vec<_> = locations.iter().map(|location| location.path.clone()).collect();
-    if !directory.is_missing(".removed") {
-        let files = directory.tree(".removed")?;
-        let former_members =
-            files.iter().filter_map(|file| file.strip_suffix(&format!("/{MEMBER_SETTINGS}")));
-        subdirectories.extend(former_members.map(|member| format!(".removed/{member}")));
-    }
     let mut peer_urls = BTreeSet::new();
-    for subdirectory in subdirectories {
+    for subdirectory in
+        locations.iter().map(|location| location.path.clone()).chain(members::all_removed(directory)?)
+    {
         let variables = settings::of_member(directory, &subdirectory)?;
         peer_urls.extend(listed_peers(&variables).map(|(_, url)| url.to_owned()));
     }

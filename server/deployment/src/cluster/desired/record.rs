@@ -3,7 +3,7 @@
 //!
 //! The machines overrule it, because another copy of the directory may have finished the recovery since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use kelson_shared::config::urls::Url;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
-use crate::cluster::world::{HostState, Identity, Intent, Machine, World};
+use crate::cluster::world::{HostState, Identity, Intent, Machine, RunState, World};
 use crate::durable;
 use crate::host_migration::protocol::Server;
 use crate::setup::environment::{INITIAL_CLUSTER, listed_peers};
@@ -44,6 +44,9 @@ pub(crate) struct Record {
     pub restore: Option<Restore>,
     /// The member that `recover` has chosen to force.
     pub survivor: Option<String>,
+    /// The members whose data is a copy from an earlier time.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub copies: BTreeSet<String>,
     /// The `--new-revision` of `recover`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_revision: Option<u64>,
@@ -89,7 +92,7 @@ impl MigrationRecord {
 }
 
 /// The parameters of a restore, which must be the same on all members.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Restore {
     /// What the command line has named. Only the same source continues the restore.
     pub source: String,
@@ -194,6 +197,17 @@ impl Record {
         has_data && !is_given_up && !needs_other_path
     }
 
+    /// Returns the state in which a run in `world` continues this recovery.
+    pub(crate) fn run_state(&self, world: &World) -> RunState {
+        let index_of = |name: &String| world.machines.iter().position(|machine| machine.name == *name);
+        RunState {
+            survivor: self.survivor.as_ref().and_then(index_of),
+            copies: self.copies.iter().filter_map(index_of).collect(),
+            has_switched: self.has_switched,
+            ..RunState::default()
+        }
+    }
+
     /// Whether the machines may hold the data of two clusters.
     pub(crate) fn may_have_mixed_data(&self) -> bool {
         self.has_changed_data && !self.has_switched
@@ -217,8 +231,7 @@ impl Record {
         let own_cluster = self.restore.as_ref().map(Restore::cluster_id);
         let is_own = |identity: &Identity| Some(&identity.cluster_id) == own_cluster.as_ref();
         let has_new_data = |machine: &Machine| {
-            let ids =
-                machine.host().and_then(HostState::identity).filter(|identity| !is_own(identity)).map(ids_of);
+            let ids = machine.identity().filter(|identity| !is_own(identity)).map(ids_of);
             let both_ids = ids.zip(self.former_data.get(&machine.name));
             machine.intent != Intent::Leave && both_ids.is_some_and(|(ids, former_ids)| ids != *former_ids)
         };

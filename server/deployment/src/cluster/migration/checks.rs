@@ -7,7 +7,9 @@ use kelson_shared::status::units;
 
 use super::fleet::{Fleet, Site};
 use super::hashes;
+use crate::cluster::plan;
 use crate::host_migration::protocol::{Findings, Manager, Request, Server, State, Survey};
+use crate::setup::table;
 
 /// What the checks of all machines have found.
 #[derive(Default)]
@@ -128,27 +130,15 @@ fn survey(fleet: &mut Fleet, request: Request, is_concerned: impl Fn(&State) -> 
 
 /// Returns each distinct text once, after the names of the machines that have given it.
 fn grouped(texts: Vec<(String, String)>) -> Vec<String> {
-    let mut groups = Vec::<(Vec<String>, String)>::new();
-    for (name, text) in texts {
-        match groups.iter_mut().find(|(_, known)| *known == text) {
-            Some((names, _)) => names.push(name),
-            None => groups.push((vec![name], text)),
-        }
-    }
-    groups.into_iter().map(|(names, text)| format!("{}: {text}", names.join(", "))).collect()
+    let groups = plan::grouped(texts.iter().map(|(name, text)| (name.as_str(), text.clone())));
+    groups.into_iter().map(|(names, text)| format!("{names}: {text}")).collect()
 }
 
 /// Returns a line about each machine.
 pub(crate) fn states(fleet: &Fleet) -> Vec<String> {
-    let width = |field: fn(&Site) -> &String| {
-        fleet.sites.iter().map(|site| field(site).len()).max().unwrap_or_default()
-    };
-    let (name_width, address_width) = (width(|site| &site.name), width(|site| &site.address));
-    let line = |Site { name, address, state, .. }: &Site| {
-        let text = state.as_ref().map_or_else(|_| "unknown".to_owned(), describe);
-        format!("{name:name_width$}  {address:address_width$}  {text}")
-    };
-    fleet.sites.iter().map(line).collect()
+    table(fleet.sites.iter().map(|Site { name, address, state, .. }| {
+        [name.clone(), address.clone(), state.as_ref().map_or_else(|_| "unknown".to_owned(), describe)]
+    }))
 }
 
 fn describe(state: &State) -> String {

@@ -93,6 +93,11 @@ impl Site {
         }
     }
 
+    /// Whether the machine has responded, and its state meets `condition`.
+    pub(super) fn is(&self, condition: impl FnOnce(&State) -> bool) -> bool {
+        self.state.as_ref().is_ok_and(condition)
+    }
+
     pub(crate) fn agent(&mut self) -> anyhow::Result<&mut Agent> {
         self.agent.as_mut().map_err(|cause| anyhow!(cause.clone()))
     }
@@ -129,14 +134,14 @@ impl Site {
 
     /// Notes that the next step can park kube-apiserver, in case the machine does not respond afterwards.
     pub(crate) fn expect_parking(&mut self) {
-        self.may_have_parked_api_server |= self.state.as_ref().is_ok_and(|state| state.api_server.is_local());
+        self.may_have_parked_api_server |= self.is(|state| state.api_server.is_local());
     }
 
     /// Whether the kubelet has yet to start the member's container, and still has time for that.
     fn awaits_kubelet(&self) -> bool {
         let has_pod =
             |state: &State| matches!(state.manager, Manager::StaticPod(_)) && state.in_charge.is_some();
-        self.state.as_ref().is_ok_and(has_pod)
+        self.is(has_pod)
             && self.process.is_none()
             && !self.has_exited
             && self.changed_at.elapsed() < KUBELET_TIMEOUT
@@ -145,7 +150,7 @@ impl Site {
     /// Whether the machine has data of Kelson, and has not gone back to etcd. A member that still waits on
     /// etcd's files has such data only from an earlier migration.
     fn is_on_kelson(&self) -> bool {
-        self.state.as_ref().is_ok_and(|state| {
+        self.is(|state| {
             let has_etcds_files = state.data.is_some_and(|data| data.format == Server::Etcd);
             state.trace == Trace::Data
                 && match state.in_charge {
@@ -158,22 +163,18 @@ impl Site {
 
     /// Whether the machine has an etcd that no migration has touched.
     fn has_unmigrated_etcd(&self) -> bool {
-        self.state
-            .as_ref()
-            .is_ok_and(|state| state.trace == Trace::None && state.in_charge == Some(Server::Etcd))
+        self.is(|state| state.trace == Trace::None && state.in_charge == Some(Server::Etcd))
     }
 
     fn runs(&self, member: &Listed) -> bool {
-        self.state.as_ref().is_ok_and(|state| match state.data {
+        self.is(|state| match state.data {
             Some(data) => data.member_id == member.id,
             None => self.has_url_of(member),
         })
     }
 
     fn has_url_of(&self, member: &Listed) -> bool {
-        self.state
-            .as_ref()
-            .is_ok_and(|state| state.peer_urls.iter().any(|url| member.peer_urls.contains(url)))
+        self.is(|state| state.peer_urls.iter().any(|url| member.peer_urls.contains(url)))
     }
 }
 
@@ -230,7 +231,7 @@ fn host_of(member: &Listed) -> Option<String> {
 
 /// Returns the newest list of members that `sites` know. A member that serves is sure to have it.
 fn newest_roster(sites: &mut [Site]) -> anyhow::Result<Roster> {
-    let serves = |site: &Site| site.state.as_ref().is_ok_and(|state| state.status.is_ok());
+    let serves = |site: &Site| site.is(|state| state.status.is_ok());
     let is_adopted = sites.iter().any(Site::is_on_kelson);
     let mut informed_sites: Vec<_> =
         sites.iter_mut().filter(|site| !(is_adopted && site.has_unmigrated_etcd())).collect();

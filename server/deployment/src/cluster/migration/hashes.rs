@@ -17,9 +17,9 @@ pub(super) fn of_etcd(fleet: &mut Fleet) -> anyhow::Result<Option<Hash>> {
     let answers = RefCell::new(Vec::new());
     let ask = |id: u64, revision: i64| {
         let mut sites = sites.borrow_mut();
-        let site = sites.iter_mut().find(|site| {
-            site.state.as_ref().is_ok_and(|state| state.data.is_some_and(|data| data.member_id == id))
-        })?;
+        let site = sites
+            .iter_mut()
+            .find(|site| site.is(|state| state.data.is_some_and(|data| data.member_id == id)))?;
         let answer = site.agent().and_then(|agent| agent.ask::<Hash>(Request::Hash(revision)));
         let hash = answer.as_ref().ok().copied();
         answers.borrow_mut().push(answer.with_context(|| site.name.clone()));

@@ -301,8 +301,9 @@ impl Migration {
 
     /// Carries out `step`, and returns its result on each of `machines`.
     fn act(&mut self, step: Step, machines: &[usize]) -> Vec<anyhow::Result<Outcome>> {
-        let change = |request: Request| {
-            move |site: &mut Site| site.agent()?.change::<()>(request.clone()).map(|()| Outcome::Done)
+        let mut change = |request: Request| {
+            self.fleet
+                .on(machines, |site| site.agent()?.change::<()>(request.clone()).map(|()| Outcome::Done))
         };
         let of_cluster = match step {
             Step::Backup => self.back_up(),
@@ -311,10 +312,10 @@ impl Migration {
             Step::Export => self.export(machines[0]),
             Step::Prepare => return self.prepare(machines),
             Step::Compare => return self.compare(machines),
-            Step::Switch => return self.fleet.on(machines, change(Request::Switch)),
-            Step::Halt | Step::StopMismatched => return self.fleet.on(machines, change(Request::Halt)),
-            Step::Convert => return self.fleet.on(machines, change(Request::Convert)),
-            Step::StartEtcd => return self.fleet.on(machines, change(Request::StartEtcd)),
+            Step::Switch => return change(Request::Switch),
+            Step::Halt | Step::StopMismatched => return change(Request::Halt),
+            Step::Convert => return change(Request::Convert),
+            Step::StartEtcd => return change(Request::StartEtcd),
             Step::TryWrite => {
                 return self.fleet.on(machines, |site| {
                     let refusal: Option<String> = site.agent()?.ask(Request::TryWrite)?;
@@ -324,13 +325,13 @@ impl Migration {
             Step::Examine => {
                 return self
                     .fleet
-                    .on(machines, |site| site.agent()?.change(Request::Examine).map(Outcome::Log));
+                    .on(machines, |site| Ok(Outcome::Log(site.agent()?.change(Request::Examine)?)));
             }
             Step::ConvertFromExport => {
                 let export = self.export.as_ref().expect("an export precedes this step");
                 return self
                     .fleet
-                    .on(machines, |site| site.agent()?.convert_from(export).map(|()| Outcome::Done));
+                    .on(machines, |site| site.agent()?.convert_from(export).and(Ok(Outcome::Done)));
             }
         };
         // The failure of a step for the whole cluster counts for one machine, so that it is reported once.
@@ -351,9 +352,8 @@ impl Migration {
         crate::setup::gitignore::hide_snapshots(&self.root)?;
         self.write_record()?;
         let total_bytes = self.fleet.database_bytes();
-        let is_leader = |site: &&mut Site| {
-            site.state.as_ref().is_ok_and(|state| state.status.as_ref().is_ok_and(|status| status.is_leader))
-        };
+        let is_leader =
+            |site: &&mut Site| site.is(|state| state.status.as_ref().is_ok_and(|status| status.is_leader));
         // A follower takes the load, unless it is a learner, which etcd lets send no snapshot.
         let source = self.fleet.sites.iter_mut().filter(|site| site.is_voter).min_by_key(is_leader);
         let mut file = SnapshotFile::create(&path)?;
@@ -372,7 +372,7 @@ impl Migration {
             .collect();
         self.fleet.on(machines, |site| {
             let member = members.get(&site.address);
-            let has_unit = site.state.as_ref().is_ok_and(|state| matches!(state.manager, Manager::Unit(_)));
+            let has_unit = site.is(|state| matches!(state.manager, Manager::Unit(_)));
             let agent = site.agent()?;
             let data_dir: String = agent.change(Request::Prepare(preparation.clone()))?;
             if has_unit {

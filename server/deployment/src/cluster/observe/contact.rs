@@ -91,7 +91,7 @@ impl Site {
     }
 
     /// Asks the machine and its member. If ssh fails, the member is still asked, because it may serve.
-    pub(super) fn refresh(&mut self, context: &Context<'_>) {
+    pub(crate) fn refresh(&mut self, context: &Context<'_>) {
         if let Err(cause) = self.ask_machine(context) {
             self.remote = Err(cause.into());
             self.health = match self.direct_route().filter(|_| self.probes_without_ssh) {

@@ -13,6 +13,7 @@
 //! * It reports another data key than the directory's first.
 //! * A file has changed that a setting names and that the member does not reload, such as a key for JWTs.
 
+use kelson_shared::base::escape::shell_word;
 use kelson_shared::config::flags;
 
 use super::health::RunningKey;
@@ -22,14 +23,14 @@ use super::validity;
 use crate::cluster::desired::{DesiredMember, Scope};
 use crate::cluster::remote::facts::Facts;
 use crate::cluster::remote::machine::Delivery;
-use crate::cluster::world::{ANOTHER_BINARY, Data, THE_BINARY};
+use crate::cluster::world::{Data, Difference};
 use crate::setup::clients::{self, Issued};
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::MEMBER_SETTINGS;
 use crate::setup::env_file::{Variables, changed_names};
 use crate::setup::environment::CLUSTER_STATE;
 use crate::setup::rotation::Stage;
-use crate::setup::settings::CONFIG_DIRECTORY;
+use crate::setup::settings::{CONFIG_DIRECTORY, flag_of};
 use crate::setup::trust_log::{self, Change, Log};
 use crate::setup::{data_keys, peer_list, static_pod};
 
@@ -68,67 +69,57 @@ pub(super) struct Differences<'a> {
 }
 
 impl Differences<'_> {
-    /// Describes what a delivery would change.
-    pub(super) fn outdated(&self) -> Vec<String> {
+    /// Returns what a delivery would change.
+    pub(super) fn outdated(&self) -> Vec<Difference> {
+        let facts = self.facts;
         let prerequisites = [
-            (self.binary != BinaryState::Installed, THE_BINARY),
-            (!self.facts.has_user, "the service's user"),
-            (!self.facts.has_unit, "the unit"),
+            (self.binary != BinaryState::Installed, Difference::Binary),
+            (!facts.has_user, Difference::Service("the service's user")),
+            (!facts.has_unit, Difference::Service("the unit")),
             (
-                self.facts.has_unit && self.facts.lacks_drop_in,
-                "a drop-in that keeps a removed member stopped",
+                facts.has_unit && facts.lacks_drop_in,
+                Difference::Service("a drop-in that keeps a removed member stopped"),
             ),
-            (self.facts.lacks_needrestart_exemption, "an exemption from needrestart"),
+            (facts.lacks_needrestart_exemption, Difference::Service("an exemption from needrestart")),
         ];
-        let mut outdated: Vec<_> = prerequisites
-            .iter()
-            .filter(|(is_missing, _)| *is_missing)
-            .map(|(_, what)| (*what).to_owned())
-            .collect();
-        outdated.extend(self.changed_files().into_iter().map(|(path, _)| self.describe_file(path)));
-        outdated
+        let prerequisites =
+            prerequisites.into_iter().filter_map(|(is_missing, what)| is_missing.then_some(what));
+        let files = self.changed_files().into_iter().map(|(path, _)| Difference::File(path));
+        let wanted = &self.member.variables;
+        let variables = facts.settings.iter().flat_map(|installed| {
+            changed_names(installed, wanted).map(|name| change(name, installed, wanted))
+        });
+        prerequisites.chain(files).chain(variables).collect()
     }
 
     /// Returns the names of the variables and the files that a delivery would change, without the records.
     pub(super) fn changed_items(&self) -> Vec<String> {
-        let installed_settings = self.facts.settings.clone().unwrap_or_default();
-        let variables = changed_names(&installed_settings, &self.member.variables)
-            .filter(|name| needs_restart(name))
-            .cloned();
         let files = self.changed_files().into_iter().map(|(path, _)| path);
         let is_listed =
             |path: &String| ![MEMBER_SETTINGS, trust_log::FILE, clients::FILE].contains(&path.as_str());
-        variables.chain(files.filter(is_listed)).collect()
+        self.changed_variables().into_iter().chain(files.filter(is_listed)).collect()
     }
 
-    /// Returns the `path` of a changed file. That of `kelson.env` is followed by the variables that change.
-    fn describe_file(&self, path: String) -> String {
-        let Some(installed_settings) = self.facts.settings.as_ref().filter(|_| path == MEMBER_SETTINGS)
-        else {
-            return path;
-        };
-        let wanted = &self.member.variables;
-        let changes: Vec<_> = changed_names(installed_settings, wanted)
-            .map(|name| change(name, installed_settings, wanted))
-            .collect();
-        match changes.is_empty() {
-            true => path,
-            false => format!("{path} ({})", changes.join(", ")),
-        }
+    /// Returns the names of the variables that a delivery would change, and that take effect at a restart.
+    fn changed_variables(&self) -> Vec<String> {
+        let installed = self.facts.settings.clone().unwrap_or_default();
+        changed_names(&installed, &self.member.variables)
+            .filter(|name| needs_restart(name))
+            .cloned()
+            .collect()
     }
 
-    /// Describes how the running member differs from the cluster directory.
-    pub(super) fn restart_reasons(&self) -> Vec<String> {
+    /// Returns how the running member differs from the cluster directory.
+    pub(super) fn restart_reasons(&self) -> Vec<Difference> {
         if !self.facts.is_running {
             return Vec::new();
         }
         let mut reasons = self.unapplied(&self.member.variables, self.wanted_keys(), self.scope);
         if self.binary != BinaryState::Installed && !self.facts.runs_other_binary {
-            reasons.push(ANOTHER_BINARY.to_owned());
+            reasons.push(Difference::Binary);
         }
-        reasons.extend(
-            self.changed_files().into_iter().map(|(path, _)| path).filter(|path| self.is_read_at_start(path)),
-        );
+        let files = self.changed_files().into_iter().map(|(path, _)| path);
+        reasons.extend(files.filter(|path| self.is_read_at_start(path)).map(Difference::File));
         reasons
     }
 
@@ -153,10 +144,7 @@ impl Differences<'_> {
     /// Returns what makes the machine match the cluster directory.
     pub(super) fn delivery(&self) -> Delivery {
         let files = self.changed_files();
-        let installed_settings = self.facts.settings.clone().unwrap_or_default();
-        let variables: Vec<_> = changed_names(&installed_settings, &self.member.variables)
-            .filter(|name| needs_restart(name))
-            .collect();
+        let variables = self.changed_variables();
         let changes_file = files.iter().any(|(path, _)| self.is_read_at_start(path));
         let has_binary = self.binary != BinaryState::Installed;
         let can_fail = has_binary || self.lags_behind_first_key() || changes_file || !variables.is_empty();
@@ -165,7 +153,7 @@ impl Differences<'_> {
         // process as stale.
         let deletes_unprefixed_variable = variables
             .iter()
-            .any(|name| !has_setting_prefix(name) && !self.member.variables.contains_key(*name));
+            .any(|name| !has_setting_prefix(name) && !self.member.variables.contains_key(name));
         Delivery {
             // A machine without data has no working state that a rollback could return to.
             keeps_former: can_fail && self.facts.settings.is_some() && matches!(self.facts.data, Data::Of(_)),
@@ -282,22 +270,16 @@ impl Differences<'_> {
 
     /// Describes how the running member differs from one that would start now with `variables` and the file
     /// of keys `keys`, as far as `scope` covers that.
-    fn unapplied(&self, variables: &Variables, keys: Option<&[u8]>, scope: Scope) -> Vec<String> {
+    fn unapplied(&self, variables: &Variables, keys: Option<&[u8]>, scope: Scope) -> Vec<Difference> {
         let facts = self.facts;
         let mut reasons = Vec::new();
         if let Some(process_variables) = &facts.environment {
             // A process has further variables from systemd and from its unit. No restart removes those, so
             // counting them would restart the member in every run.
-            let is_installed = |name: &String| {
-                facts
-                    .settings
-                    .as_ref()
-                    .is_some_and(|installed_settings| installed_settings.contains_key(name))
-            };
             let is_from_settings_file = |name: &&String| {
                 variables.contains_key(*name)
                     || (!facts.unit.variables.contains_key(*name)
-                        && (has_setting_prefix(name) || is_installed(name)))
+                        && (has_setting_prefix(name) || facts.variable(name).is_some()))
             };
             let names = changed_names(process_variables, variables)
                 .filter(|name| is_from_settings_file(name) && needs_restart(name))
@@ -305,11 +287,11 @@ impl Differences<'_> {
             reasons.extend(names.map(|name| change(name, process_variables, variables)));
         }
         let changes_key = keys.is_some_and(|keys| self.running_key.differs_from(keys));
-        reasons.extend(changes_key.then(|| "another data key".to_owned()));
+        reasons.extend(changes_key.then_some(Difference::DataKey));
         let changes_binary = facts.runs_other_binary && matches!(scope, Scope::Everything | Scope::Binary);
-        reasons.extend(changes_binary.then(|| ANOTHER_BINARY.to_owned()));
+        reasons.extend(changes_binary.then_some(Difference::Binary));
         let changes_files = facts.is_stale && matches!(scope, Scope::Everything | Scope::Certificates);
-        reasons.extend(changes_files.then(|| "changed files".to_owned()));
+        reasons.extend(changes_files.then_some(Difference::StaleFiles));
         reasons
     }
 
@@ -335,21 +317,26 @@ fn needs_restart(name: &str) -> bool {
     !FOR_ONE_START.contains(&name)
 }
 
-/// Returns `NAME OLD -> NEW`, without the values that may be secret.
-fn change(name: &str, from: &Variables, to: &Variables) -> String {
+/// Returns the change of the variable `name`, without the values that may be secret.
+fn change(name: &str, from: &Variables, to: &Variables) -> Difference {
     let [from, to] = [from, to].map(|variables| match variables.get(name) {
         None => "(unset)",
         Some(value) if may_show(name, value) => value,
         Some(_) => "(hidden)",
     });
-    format!("{name} {from} -> {to}")
+    Difference::Variable { name: name.to_owned(), from: from.to_owned(), to: to.to_owned() }
+}
+
+/// Returns the `--set` flag that gives the variable `name` its `value`, or `VALUE` if that may be a secret.
+pub(crate) fn set_flag(name: &str, value: &str) -> String {
+    let value = if value.is_empty() || may_show(name, value) { value } else { "VALUE" };
+    format!("--set {}", shell_word(&format!("{name}={value}")))
 }
 
 /// Whether the plan may print `value`. An unknown variable or a URL with a user could hold a password.
-pub(crate) fn may_show(name: &str, value: &str) -> bool {
-    let is_public = match name.strip_prefix("ETCD_") {
+fn may_show(name: &str, value: &str) -> bool {
+    let is_public = match flag_of(name) {
         Some(flag) => {
-            let flag = flag.to_lowercase().replace('_', "-");
             let line = [format!("--{flag}={value}")];
             flags::find(&flag).is_some() && flags::redacted(&line) == line
         }

@@ -3,6 +3,7 @@
 //! The difference between the last two matters for safety. A member that reports that it does not serve can
 //! be restarted without harm. A member without a usable response may still be part of the quorum.
 
+use anyhow::Context;
 use kelson_shared::status::problem_kind::ProblemKind;
 use kelson_shared::status::report;
 use kelson_shared::status::report::Report;
@@ -15,17 +16,19 @@ use crate::setup::data_keys;
 
 /// The state of one member.
 #[derive(Default)]
-pub(super) struct Health {
+pub(crate) struct Health {
     pub condition: Condition,
     pub view: Option<View>,
     /// The whole report that `view` is a part of.
     pub report: Option<Box<Report>>,
     /// The member's release, which is also known if it is too old for a `view`.
     pub version: Option<String>,
-    pub key: RunningKey,
-    pub work: Work,
+    pub(super) key: RunningKey,
+    pub(super) work: Work,
     /// Whether the member is running, but TLS has failed or the member has denied the request.
     pub is_rejecting: bool,
+    /// Whether the member waits because its data is an old copy.
+    pub is_old_copy: bool,
 }
 
 /// The data key with which a running member encrypts.
@@ -63,46 +66,31 @@ pub(super) enum Work {
 impl Health {
     /// Interprets the `answer` that came from the URL of the running `member`.
     pub(super) fn of(member: &DesiredMember, answer: Answer) -> Self {
-        let without_report = |condition, work| Self {
-            condition,
-            view: None,
-            report: None,
-            version: None,
-            key: RunningKey::Unreported,
-            work,
-            is_rejecting: false,
-        };
+        let unknown = |cause| Self { condition: Condition::Unknown(cause), ..Self::default() };
         match answer {
             // Another member responds at this URL. Accepting its report would count that member twice towards
             // the quorum.
-            Answer::Report { report, .. } if report.name != member.name => without_report(
-                Condition::Unknown(format!("the member {} answers at its URL", report.name)),
-                Work::None,
-            ),
+            Answer::Report { report, .. } if report.name != member.name => {
+                unknown(format!("the member {} answers at its URL", report.name))
+            }
             Answer::Report { report, failed_read } => Self::of_report(report, failed_read),
             Answer::Waits(wait) => {
-                let has_reason = |reason: Reason| {
-                    let [name, ..] = reason.texts();
-                    name == wait.reason
-                };
-                let work = if has_reason(Reason::Starting) {
+                let work = if wait.is(Reason::Starting) {
                     Work::Opening
-                } else if has_reason(Reason::CatchingUp) || has_reason(Reason::Joining) {
+                } else if wait.is(Reason::CatchingUp) || wait.is(Reason::Joining) {
                     Work::CatchingUp
                 } else {
                     Work::None
                 };
                 let (finding, _remedy) = wait.explain();
-                without_report(Condition::NotServing(finding.to_owned()), work)
+                let condition = Condition::NotServing(finding.to_owned());
+                Self { condition, work, is_old_copy: wait.is(Reason::OldCopy), ..Self::default() }
             }
-            Answer::Rejected(cause) => {
-                Self { is_rejecting: true, ..without_report(Condition::Unknown(cause), Work::None) }
+            Answer::Rejected(cause) => Self { is_rejecting: true, ..unknown(cause) },
+            Answer::TooOld(cause) => {
+                Self { version: Some(cause.version.clone()), ..unknown(cause.to_string()) }
             }
-            Answer::TooOld(cause) => Self {
-                version: Some(cause.version.clone()),
-                ..without_report(Condition::Unknown(cause.to_string()), Work::None)
-            },
-            Answer::Failed(cause) => without_report(Condition::Unknown(cause), Work::None),
+            Answer::Failed(cause) => unknown(cause),
         }
     }
 
@@ -144,8 +132,14 @@ impl Health {
             work: if is_behind { Work::CatchingUp } else { Work::None },
             version: Some(report.version.clone()),
             report: Some(report),
-            is_rejecting: false,
+            ..Self::default()
         }
+    }
+
+    /// Returns the report in the `answer` of `member`, or an error that names the member.
+    pub(crate) fn report_in(member: &DesiredMember, answer: Answer) -> anyhow::Result<Box<Report>> {
+        let mut health = Self::of(member, answer);
+        health.report.take().with_context(|| format!("{} gives no report: {}", member.name, health.cause()))
     }
 
     /// Returns why the member does not serve.

@@ -36,22 +36,17 @@ mod validity;
 use std::collections::BTreeSet;
 
 pub(super) use self::contact::Context;
-pub(super) use self::differences::may_show;
+pub(super) use self::differences::set_flag;
+pub(super) use self::health::Health;
 pub(super) use self::probation::Probation;
 pub(super) use self::recreation::Held;
 use self::revocations::Revocations;
 pub(super) use self::site::{ReadsFacts, Site, Unreachable};
 pub(super) use self::target::FORCE;
 use self::undone::Comparison;
-pub(super) use self::undone::reverting_flag;
 use super::desired::{Credentials, Scope};
-use super::remote::concurrently;
-use super::world::{Data, Intent, Machine, Reach};
 
-/// Asks all machines and their members concurrently.
-pub(super) fn refresh(sites: &mut [Site], context: &Context<'_>) {
-    concurrently(sites, |site| site.refresh(context));
-}
+use super::world::{Data, Intent, Machine, Reach};
 
 /// Decides which TLS files each machine keeps if its member is re-created; see [`recreation::kept_files`].
 ///
@@ -77,7 +72,7 @@ pub(super) fn premature_credentials(
         .then(|| validity::not_valid_yet("the client certificate in cluster.env", start, facts, directory))
 }
 
-/// Returns the machines as [`refresh`] has last seen them.
+/// Returns the machines as [`Site::refresh`] has last seen them.
 pub(super) fn machines<R: ReadsFacts>(
     sites: &[Site<R>],
     directory: &str,
@@ -110,12 +105,7 @@ pub(super) fn machines<R: ReadsFacts>(
     sites.iter().map(machine).collect()
 }
 
-/// Checks whether this copy of the cluster directory is outdated, so that deploying it would undo a change on
-/// the machines. Returns:
-///
-/// * a description of one such change, if there is any;
-/// * for each setting that would be undone, a `--set` flag with the cluster directory's value. An operator
-///   who reverted the setting on purpose can pass these flags to `apply`.
+/// Describes a logged change on the machines that deploying this copy of the cluster directory would undo.
 ///
 /// `machines` is the result of [`machines`] for `sites`, in the same order. `own_serial` is the serial number
 /// of the client certificate with which this command calls the members.
@@ -123,8 +113,7 @@ pub(super) fn undone_change<R: ReadsFacts>(
     sites: &[Site<R>],
     machines: &[Machine],
     own_serial: Option<&str>,
-    allows_revert: bool,
-) -> (Option<String>, Vec<String>) {
+) -> Option<String> {
     let present_sites = sites.iter().zip(machines).filter(|(site, _)| site.intent != Intent::Leave);
     let members: Vec<_> = present_sites.clone().map(|(site, _)| &site.wanted).collect();
     let serving_views: Vec<_> = machines.iter().filter_map(Machine::serving_view).collect();
@@ -139,31 +128,21 @@ pub(super) fn undone_change<R: ReadsFacts>(
             && site.final_scope() == Scope::Everything
             && (!site.was_installed || site.intent != Intent::Keep)
     });
-    let (mut change, mut reverting_flags) = (None, Vec::new());
-    for site in reachable_sites.filter(|site| site.was_installed) {
+    reachable_sites.filter(|site| site.was_installed).find_map(|site| {
         let comparison = Comparison {
             wanted: &site.wanted,
             facts: &site.facts,
             members: &members,
             serving_views: &serving_views,
             own_serial,
-            allows_revert,
         };
         let own_scope = if site.intent.is_managed() { site.final_scope() } else { Scope::Nothing };
         if own_scope == Scope::Everything
             && site.facts.data != Data::None
             && comparison.replaces_unread_files()
         {
-            change.get_or_insert(format!(
-                "it has never pulled the files from the host of {}",
-                site.wanted.name
-            ));
+            return Some(format!("it has never pulled the files from the host of {}", site.wanted.name));
         }
-        let scope = if installs_member { Scope::Everything } else { own_scope };
-        change = change.or_else(|| comparison.undone_change(scope));
-        reverting_flags.extend(comparison.reverting_flags(scope));
-    }
-    reverting_flags.sort();
-    reverting_flags.dedup();
-    (change, reverting_flags)
+        comparison.undone_change(if installs_member { Scope::Everything } else { own_scope })
+    })
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::remote::facts::Facts;
-use crate::cluster::world::{Data, Entry, Suffrage};
+use crate::cluster::world::{Data, Entry};
 use crate::setup::digest::sha256_hex;
 use crate::setup::environment::{CLUSTER_STATE, CLUSTER_TOKEN, listed_peers};
 use crate::setup::secrets::CLUSTER_ID_FILE;
@@ -126,14 +126,7 @@ pub(super) fn unknown_peers(
         Some(settings) if has_own_settings(member, facts) => listed_peers(settings),
         _ => return Vec::new(),
     };
-    let entry = |(name, url): (&str, &str)| Entry {
-        id: String::new(),
-        name: name.to_owned(),
-        peer_urls: vec![url.to_owned()],
-        suffrage: Suffrage::Voter,
-        is_connected: false,
-    };
-    peers.filter(|(_, url)| !known_urls.contains(*url)).map(entry).collect()
+    peers.filter(|(_, url)| !known_urls.contains(*url)).map(|(name, url)| Entry::voter(name, url)).collect()
 }
 
 /// Whether the machine's files are from this cluster.

@@ -21,12 +21,12 @@ const FAILING_TIME: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct Probation {
     /// The destinations at the first observation.
-    former: Destinations,
+    pub(super) former: Destinations,
     /// Whether the archive worked then.
     had_archive: bool,
     /// Since when the restarted member has served, with or without an error of the archive.
     since: Option<(Duration, bool)>,
-    state: Backups,
+    pub state: Backups,
 }
 
 impl Probation {
@@ -39,11 +39,6 @@ impl Probation {
                 .is_some_and(|archive| archive.newest_time_ms.is_some() && archive.error.is_none()),
             ..Self::default()
         }
-    }
-
-    /// Returns the destinations at the first observation.
-    pub(super) fn former(&self) -> &Destinations {
-        &self.former
     }
 
     /// Notes that the member starts with changed files, and with the destinations `new`.
@@ -84,10 +79,6 @@ impl Probation {
             _ => Backups::Unproven,
         };
     }
-
-    pub(crate) fn state(&self) -> &Backups {
-        &self.state
-    }
 }
 
 #[cfg(test)]
@@ -118,7 +109,7 @@ mod tests {
             let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
             let mut probation = Probation::default();
             probation.begin(Destinations::required_by(&settings.into()));
-            assert_eq!(probation.state(), &expected);
+            assert_eq!(probation.state, expected);
         }
     }
 
@@ -140,7 +131,7 @@ mod tests {
             for (step, letter) in (0..).zip(after.chars()) {
                 probation.observe(Duration::from_secs(5 * step), destinations(key), &report(letter));
             }
-            assert_eq!(probation.state(), &expected, "{before} {key} {after}");
+            assert_eq!(probation.state, expected, "{before} {key} {after}");
         }
     }
 }

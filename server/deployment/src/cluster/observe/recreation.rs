@@ -18,8 +18,8 @@ use super::validity::installed_certificate;
 use crate::cluster::desired::DesiredMember;
 use crate::cluster::remote::facts::{CERTIFICATE_BYTES_MAX, Facts};
 use crate::setup::certificate::Certificate;
-use crate::setup::directory::MEMBER_SETTINGS;
-use crate::setup::environment::with_setting;
+
+use crate::setup::environment::set_in;
 use crate::setup::revocation;
 use crate::setup::settings::delivered_path;
 
@@ -68,18 +68,14 @@ fn member_keeping(
     let mut files = wanted.files.clone();
     files.retain(|path, _| !kept_files.contains(path) && !held.files.contains(path));
     for name in &held.variables {
-        let installed = facts.settings.as_ref().and_then(|settings| settings.get(name));
-        let value = installed.map_or("", String::as_str);
-        let text = with_setting(&String::from_utf8_lossy(&files[MEMBER_SETTINGS]), name, value)?;
-        files.insert(MEMBER_SETTINGS.to_owned(), text.into());
+        set_in(&mut files, name, facts.variable(name).map(String::as_str))?;
     }
     for (name, value) in &wanted.variables {
         // A member rejects a setting that is both a flag and a variable. So a variable that the unit passes
         // as a flag is left out where that loses nothing, instead of making a recovery fail.
         let is_dispensable = name.starts_with("ETCD_INITIAL_CLUSTER") || facts.setting(name) == Some(value);
         if is_dispensable && is_flag_of_unit(facts, name) {
-            let text = with_setting(&String::from_utf8_lossy(&files[MEMBER_SETTINGS]), name, "")?;
-            files.insert(MEMBER_SETTINGS.to_owned(), text.into());
+            set_in(&mut files, name, None)?;
         }
     }
     wanted.with_files(&files, &facts.unit)

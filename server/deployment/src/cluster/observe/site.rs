@@ -87,7 +87,7 @@ pub(crate) struct Site<R = Remote> {
     pub(super) is_observed: bool,
     /// Why the machine's settings and the cluster directory's give no valid member.
     invalid_settings: Option<String>,
-    pub(super) health: Health,
+    pub health: Health,
     pub(super) binary: BinaryState,
     pub(super) progress: Progress,
     probation: Probation,
@@ -170,7 +170,7 @@ impl<R: ReadsFacts> Site<R> {
 
     /// Whether nothing is left to show about the member's backups and its kube-apiserver.
     fn works_for_dependents(&self) -> bool {
-        *self.probation.state() == Backups::Unquestioned && self.api_server() == ApiServer::Unquestioned
+        self.probation.state == Backups::Unquestioned && self.api_server() == ApiServer::Unquestioned
     }
 
     pub(crate) fn reads_peer_list(&self) -> bool {
@@ -222,14 +222,12 @@ impl<R: ReadsFacts> Site<R> {
         if self.is_recreated() { Scope::Everything } else { self.scope }
     }
 
-    /// Whether the member is running, but TLS has failed or the member has denied the request for its report.
-    pub(crate) fn is_rejecting(&self) -> bool {
-        self.health.is_rejecting
-    }
-
-    /// Returns the release that the member has reported, even if the rest of its report was unusable.
-    pub(crate) fn running_version(&self) -> Option<String> {
-        self.health.version.clone()
+    /// Returns the member that the machine will run by the end of the run.
+    pub(crate) fn final_member(&self) -> &DesiredMember {
+        match &self.successor {
+            Some(Ok(successor)) if self.is_recreated() => successor,
+            _ => &self.member,
+        }
     }
 
     /// Returns the member's report of the last observation.
@@ -282,7 +280,7 @@ impl<R: ReadsFacts> Site<R> {
 
     /// Returns the destinations of the member's backups at the first observation.
     pub(crate) fn former_destinations(&self) -> &Destinations {
-        self.probation.former()
+        &self.probation.former
     }
 
     /// Notes that the run stops the member, so that its exit counts as no failure.
@@ -311,7 +309,7 @@ impl<R: ReadsFacts> Site<R> {
             self.probation.observe(now, Destinations::required_by(installed), report);
         }
         // A new cluster has no former settings to return to, so its run goes on, and ends with this finding.
-        if let (Backups::Broken(cause), true) = (self.probation.state(), self.was_installed) {
+        if let (Backups::Broken(cause), true) = (&self.probation.state, self.was_installed) {
             self.failure.get_or_insert_with(|| cause.clone());
         }
         if self.facts.has_former && self.is_serving() && self.api_server() == ApiServer::Down {
@@ -484,7 +482,7 @@ impl<R: ReadsFacts> Site<R> {
     }
 
     /// Returns what `list` finds only once the member is re-created.
-    fn added_by_recreation(&self, list: impl Fn(&Differences<'_>) -> Vec<String>) -> Vec<String> {
+    fn added_by_recreation<T: PartialEq>(&self, list: impl Fn(&Differences<'_>) -> Vec<T>) -> Vec<T> {
         let present_items = list(&self.differences());
         let mut items = self.with_successor(list).and_then(Result::ok).unwrap_or_default();
         items.retain(|item| !present_items.contains(item));
@@ -545,7 +543,7 @@ impl<R: ReadsFacts> Site<R> {
         revocations: &Revocations,
     ) -> HostState {
         let facts = &self.facts;
-        let (differences, backups) = (self.differences(), self.probation.state());
+        let (differences, backups) = (self.differences(), &self.probation.state);
         let own_start_obstacle =
             || self.own_start_obstacle(directory).filter(|_| self.may_start_with_own_settings());
         HostState {
@@ -556,6 +554,7 @@ impl<R: ReadsFacts> Site<R> {
             failure: self.failure.clone(),
             failure_with_change: self.failure_with_change.clone(),
             was_removed: facts.was_removed,
+            is_old_copy: self.health.is_old_copy,
             was_installed: self.was_installed,
             is_enabled: facts.is_enabled,
             has_bootstrap_record: ownership::has_bootstrap_record(&self.wanted, facts),

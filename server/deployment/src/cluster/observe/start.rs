@@ -2,26 +2,17 @@
 
 use super::validity;
 use crate::cluster::desired::DesiredMember;
-use crate::cluster::remote::facts::Facts;
+use crate::cluster::remote::facts::{Facts, IGNORED_SETTINGS};
 use crate::setup::settings::{CONFIG_DIRECTORY, ETCD_UNIT_FILE};
 
 /// Returns why `member` could not start on its machine, with the remedy. `directory` is the path of the
 /// cluster directory, quoted for a shell.
 pub(super) fn obstacle(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {
-    ignored_settings(facts)
+    (facts.ignores_settings.then(|| format!("its unit {IGNORED_SETTINGS} on its host")))
         .or_else(|| Some(facts.pod.as_ref()?.obstacle.as_ref()?.trim_end_matches('.').to_owned()))
         .or_else(|| missing_files(member, facts, directory))
         .or_else(|| validity::obstacle_to_start(member, facts, directory))
         .or_else(|| taken_port(member, facts))
-}
-
-fn ignored_settings(facts: &Facts) -> Option<String> {
-    facts.ignores_settings.then(|| {
-        format!(
-            "its unit does not read {CONFIG_DIRECTORY}/kelson.env. Add that file as an EnvironmentFile= with \
-             'systemctl edit kelson' on its host"
-        )
-    })
 }
 
 fn missing_files(member: &DesiredMember, facts: &Facts, directory: &str) -> Option<String> {

@@ -68,11 +68,7 @@ pub(super) fn of(
         .iter()
         .chain(member.variables.values())
         .filter_map(|path| delivered_path(Path::new(path)));
-    // Skip a file that was replaced from another copy of the cluster directory, because this copy has only
-    // the old credentials.
-    let missed = wanted.log().missed(&facts.trust_log);
     let lost_files: Files = needed_paths
-        .filter(|file| !missed.changes().any(|change| change == Change::Replaced { file }))
         .filter(|file| !wanted.contradictions.iter().any(|contradiction| contradiction.file == file))
         .filter(|path| {
             !facts.digests.contains_key(path) && !files.contains_key(path) && !held_files.contains(path)

@@ -19,6 +19,10 @@ use crate::setup::{certificate, revocation, static_pod};
 /// ML-DSA has up to 11 KiB.
 pub(crate) const CERTIFICATE_BYTES_MAX: usize = 65536;
 
+/// What is wrong with a unit for which [`Facts::ignores_settings`] holds, and the remedy.
+pub(crate) const IGNORED_SETTINGS: &str =
+    "does not read /etc/kelson/kelson.env. Add that file as an EnvironmentFile= with 'systemctl edit kelson'";
+
 /// The state of a machine's files and of its service. It has no `Debug`, because it holds keys.
 #[derive(Clone, Default)]
 pub(crate) struct Facts {
@@ -139,10 +143,14 @@ impl Facts {
         self.time.unwrap_or_else(certificate::now)
     }
 
+    /// Returns the value of the variable `name` in the machine's `kelson.env`.
+    pub(crate) fn variable(&self, name: &str) -> Option<&String> {
+        self.settings.as_ref()?.get(name)
+    }
+
     /// Returns the value that the machine's sources give the variable `name`.
     pub(crate) fn setting(&self, name: &str) -> Option<&str> {
-        let from_file = || self.settings.as_ref()?.get(name);
-        self.flattened.get(name).or_else(from_file).map(String::as_str)
+        self.flattened.get(name).or(self.variable(name)).map(String::as_str)
     }
 
     /// Whether the machine's own settings turn `--strict-reconfig-check` off.

@@ -4,7 +4,7 @@
 //! the machine's lock.
 
 use std::fs::File;
-use std::io::{self, Read};
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kelson_commands::backup::snapshot::users::PresentUsers;
-use kelson_commands::common::progress;
+use kelson_commands::common::progress::{self, Counted};
 use kelson_shared::base::escape::shell_word;
 use kelson_shared::config::archive::Location;
 use kelson_shared::config::urls::Url;
@@ -168,7 +168,8 @@ impl Remote {
 
     /// Keeps other runs off the machine, until this value is dropped.
     pub(crate) fn lock(&mut self) -> anyhow::Result<()> {
-        self.lock = Some(self.start_script("take_lock", "await_silence")?.hold(READ_TIMEOUT)?);
+        let mut session = self.start_script("take_lock", "await_silence")?;
+        self.lock = Some(session.await_end(READ_TIMEOUT).and_then(|_| session.keep_alive())?);
         Ok(())
     }
 
@@ -495,7 +496,7 @@ impl Remote {
         let file = File::open(path).with_context(error_context)?;
         let report = progress::bar("sending", file.metadata().with_context(error_context)?.len());
         let mut session = self.start_step(member, calls)?;
-        session.send(&mut ProgressReader { file, report, bytes: 0 }).with_context(error_context)?;
+        session.send(&mut Counted::new(file, report)).with_context(error_context)?;
         let _spinner = progress::spinner("waiting for the host");
         session.finish(Duration::MAX)
     }
@@ -593,22 +594,6 @@ fn log_end_in(summary: &str) -> Option<LogPosition> {
             let (term, index) = position.strip_prefix('T')?.split_once('-')?;
             Some(LogPosition { term: term.parse().ok()?, index: index.parse().ok()? })
         }
-    }
-}
-
-/// A file that reports the bytes read so far.
-struct ProgressReader<F> {
-    file: File,
-    report: F,
-    bytes: u64,
-}
-
-impl<F: FnMut(u64)> Read for ProgressReader<F> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read(buffer)?;
-        self.bytes += count as u64;
-        (self.report)(self.bytes);
-        Ok(count)
     }
 }
 

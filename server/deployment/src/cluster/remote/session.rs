@@ -126,12 +126,6 @@ impl Session {
         self.input = None;
     }
 
-    /// Waits for the end of the script, and then keeps its epilogue running for as long as the result exists.
-    pub(super) fn hold(mut self, silence_max: Duration) -> anyhow::Result<Self> {
-        self.await_end(silence_max)?;
-        self.keep_alive()
-    }
-
     /// Keeps the epilogue of a script that has ended running, for as long as the result exists.
     pub(super) fn keep_alive(mut self) -> anyhow::Result<Self> {
         let mut input = self.input.take().expect("it is open until now");

@@ -13,11 +13,11 @@ use super::{MigrationInputs, shown_flag};
 use crate::cluster::act::Cluster;
 use crate::cluster::commands::settings::parse_setting;
 use crate::cluster::commands::shared;
-use crate::cluster::desired::DesiredMember;
 use crate::cluster::desired::destinations::Destinations;
+use crate::cluster::desired::{DesiredMember, mistakes};
 use crate::cluster::migration::fleet::Fleet;
 use crate::cluster::notices;
-use crate::cluster::observe::{Probation, may_show, reverting_flag};
+use crate::cluster::observe::{Probation, set_flag};
 use crate::cluster::remote::pause;
 use crate::cluster::world::Backups;
 use crate::host_migration::protocol::Readiness;
@@ -47,8 +47,7 @@ impl AdditionFlags {
     pub(super) fn shown(&self) -> impl Iterator<Item = String> {
         let assignments = self.set.iter().filter_map(|assignment| {
             let (name, value) = assignment.split_once('=')?;
-            let value = if may_show(name, value) { value } else { "VALUE" };
-            shown_flag("--set", Some(&format!("{name}={value}")))
+            Some(set_flag(name, value))
         });
         shown_flag("--archive-url", self.archive.archive_url.as_deref()).into_iter().chain(assignments)
     }
@@ -65,6 +64,9 @@ impl Additions {
         let mut assignments = Vec::new();
         for assignment in &flags.set {
             let (name, value) = parse_setting(assignment)?;
+            if let Some(cause) = mistakes::in_new_variable(name, value) {
+                return Err(CommandError::Syntax(cause));
+            }
             if static_pod::locates_member(name) {
                 return Err(CommandError::Syntax(format!(
                     "Kelson must start with etcd's name, directories, URLs and certificates, so --set cannot change {name}"
@@ -96,7 +98,7 @@ impl Additions {
     /// Returns the lines of the plan. `member` is one of those that get the additions, and runs with
     /// `etcds_settings` so far.
     pub(super) fn describe(&self, member: &DesiredMember, etcds_settings: &Variables) -> Vec<String> {
-        let flags = self.assignments.iter().map(|(name, _)| reverting_flag(member, name));
+        let flags = self.assignments.iter().map(|(name, value)| set_flag(name, value));
         let flags = flags.collect::<Vec<_>>().join(" ");
         let mut lines = Vec::from_iter((!flags.is_empty()).then(|| format!("Kelson starts with {flags}.")));
         let manifest = Unit::of_static_pod(Vec::new(), etcds_settings.clone());
@@ -169,7 +171,7 @@ impl Additions {
                     }
                     probation.observe(cluster.now(), Destinations::required_by(&member.flattened), report);
                 }
-                match probation.state() {
+                match &probation.state {
                     Backups::Broken(cause) => bail!("{name} {cause}"),
                     Backups::Unproven => {
                         doubt =

@@ -7,10 +7,9 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use kelson_commands::common::output::CommandError;
 use kelson_migration::shadow_dir::BESIDE_MEMBER;
-use kelson_shared::base::version::UNOPTIMIZED_BUILD;
 
 use super::additions::{AdditionFlags, Additions};
-use super::{MigrationFlags, MigrationInputs, is_stacked, kubeadm, open, parse_image, shown_flag};
+use super::{MigrationFlags, MigrationInputs, is_stacked, kubeadm, parse_image, shown_flag};
 use crate::cluster::desired::{DesiredMember, Layout};
 use crate::cluster::migration::checks::{self, Report};
 use crate::cluster::migration::decide::Step;
@@ -188,7 +187,7 @@ fn begin(
         image: image.clone(),
         has_shadow: has_shadows(&fleet, &mut report),
     };
-    let mut directory = open(&inputs.root)?;
+    let mut directory = Directory::open_or_empty(&inputs.root)?;
     let mut members = BTreeMap::new();
     if report.findings.problems.is_empty() {
         let planned = plan_directory(&mut directory, inputs, &mut fleet, &report, &preparation)
@@ -376,10 +375,7 @@ fn describe(
     );
     if preparation.image.is_none() {
         lines.push("Afterwards, a playbook for etcd no longer changes the settings, and must not change the members. Use 'kelson cluster' for both.".to_owned());
-        match binary.build {
-            Some(UNOPTIMIZED_BUILD) => report.findings.warnings.extend(binary.build_notice()),
-            _ => lines.extend(binary.build_notice()),
-        }
+        report.findings.warnings.extend(binary.build_warning());
     }
     lines
 }

@@ -78,17 +78,12 @@ struct MigrationInputs {
     has_directory: bool,
 }
 
-/// Opens the cluster's directory at `root`, or a new one if that is missing or empty.
-fn open(root: &Path) -> anyhow::Result<Directory> {
-    Directory::empty(root).or_else(|_| Directory::open(root))
-}
-
 impl MigrationInputs {
     /// Reads the command line of a migration towards `goal`. `own_flags` are those of its command alone, as
     /// a message may show them.
     fn read(arguments: &MigrationFlags, goal: Server, own_flags: Vec<String>) -> Result<Self, CommandError> {
         let root = Path::new(&arguments.dir);
-        let directory = open(root)?;
+        let directory = Directory::open_or_empty(root)?;
         let known = directory.has(cluster_env::FILE).then(|| ClusterEnv::read(&directory)).transpose()?;
         let named_addresses = arguments.addresses.iter().map(|operand| checked_address(operand));
         let mut addresses = named_addresses.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
@@ -178,15 +173,8 @@ impl MigrationInputs {
 
     /// Prints the plan and the findings, and asks. Returns whether the run goes on.
     fn agree(&self, lines: &[String], findings: &Findings) -> Result<bool, CommandError> {
-        let labelled = |label: &str, texts: &[String]| {
-            texts.iter().map(|text| format!("{label}: {text}")).collect::<Vec<_>>()
-        };
-        let Findings { problems, warnings, notes } = findings;
-        let lines =
-            [lines, &labelled("note", notes), &labelled("warning", warnings), &labelled("problem", problems)]
-                .concat();
-        lines.iter().try_for_each(|line| tell(line))?;
-        if !problems.is_empty() {
+        lines.iter().cloned().chain(findings.lines()).try_for_each(|line| tell(&line))?;
+        if !findings.problems.is_empty() {
             return Err(anyhow!("the checks failed. Nothing was changed").into());
         }
         tell("")?;

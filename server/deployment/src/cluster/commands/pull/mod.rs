@@ -72,7 +72,7 @@ pub(super) fn run(arguments: &Pull) -> Result<(), CommandError> {
     let addresses = arguments.addresses.iter().map(|operand| checked_address(operand));
     let addresses = addresses.collect::<Result<Vec<_>, _>>().map_err(syntax_error)?;
     let mut survey = {
-        let directory = open(root)?;
+        let directory = Directory::open_or_empty(root)?;
         if addresses.is_empty() && !directory.has(cluster_env::FILE) {
             return Err(CommandError::syntax(
                 "a new directory needs the address of a host, as in: kelson cluster pull my-cluster 10.0.0.1",
@@ -87,13 +87,13 @@ pub(super) fn run(arguments: &Pull) -> Result<(), CommandError> {
     }
 
     // The first plan gives the certificates with which the members are asked for their list.
-    let mut directory = open(root)?;
+    let mut directory = Directory::open_or_empty(root)?;
     let mut update = pull::plan(&mut directory, &survey.installations(), None, &login)?;
     let observation = observe(arguments, &directory, &survey);
     if let Some(listing) = observation.as_ref().ok().and_then(listing_in) {
         survey.follow(&listing);
         drop(directory);
-        directory = open(root)?;
+        directory = Directory::open_or_empty(root)?;
         update = pull::plan(&mut directory, &survey.installations(), Some(&listing), &login)?;
     }
 
@@ -125,11 +125,6 @@ pub(super) fn run(arguments: &Pull) -> Result<(), CommandError> {
     ))
 }
 
-/// Opens the cluster's directory at `root`, or a new one if that is missing or empty.
-fn open(root: &Path) -> anyhow::Result<Directory> {
-    Directory::empty(root).or_else(|_| Directory::open(root))
-}
-
 /// Reads the files that the flags and the `ETCDCTL_*` variables name.
 fn read_login(arguments: &Pull, root: &Path) -> Result<Login, CommandError> {
     let read = |flag| match supplied(flag).map(|path| (std::fs::read(path), path)) {
@@ -138,7 +133,7 @@ fn read_login(arguments: &Pull, root: &Path) -> Result<Login, CommandError> {
         Some((contents, path)) => contents.map(Some).with_context(|| format!("cannot read {path}")),
         None => Ok(None),
     };
-    let directory = open(root)?;
+    let directory = Directory::open_or_empty(root)?;
     let has_certificate =
         directory.has(cluster_env::FILE) && directory.has(&ClusterEnv::read(&directory)?.certificate_file);
     // As in the other commands, a variable does not take the place of the directory's certificate.
@@ -174,8 +169,7 @@ fn observe(arguments: &Pull, directory: &Directory, survey: &Survey) -> anyhow::
 /// Returns the newest member list in `world`.
 fn listing_in(world: &World) -> Option<Listing> {
     let serving_view = world.serving_views().max_by_key(|view| view.applied_index);
-    let any_view = world.hosts().filter_map(|host| host.view.as_ref()).max_by_key(|view| view.applied_index);
-    let entries = serving_view.or(any_view)?.members.iter().filter(|entry| !entry.name.is_empty());
+    let entries = serving_view.or(world.newest_view())?.members.iter().filter(|entry| !entry.name.is_empty());
     Some(Listing {
         members: entries
             .clone()

@@ -7,6 +7,7 @@ use kelson_shared::config::urls::Url;
 
 use crate::cluster::desired::binary::Binary;
 use crate::cluster::desired::checked_address;
+use crate::cluster::remote::facts::IGNORED_SETTINGS;
 use crate::cluster::remote::machine::{Remote, open_all};
 use crate::cluster::world::Data;
 use crate::host_migration::protocol::Login;
@@ -263,9 +264,7 @@ fn read_machine(ssh_user: &str, address: &str, binary: &Binary) -> anyhow::Resul
         }
     }
     if facts.ignores_settings {
-        bail!(
-            "has a unit that does not read /etc/kelson/kelson.env. Add that file as an EnvironmentFile= with 'systemctl edit kelson'"
-        );
+        bail!("has a unit that {IGNORED_SETTINGS}");
     }
     // The Debian package leaves settings on every machine.
     if facts.settings.is_none()

@@ -1,57 +1,35 @@
 //! Two operators, each with a copy of the directory, run any command on the same machines.
 
+use std::mem::swap;
+
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::model::{Fault, Settings, url};
+use super::advice;
+use super::model::{Fault, url};
 use super::operator::{Command, Ending, Operator};
-use super::{APPLY, FINISHED, SHAPES, assert_converged, heal, lose_disk, running, strike};
-use crate::cluster::desired::record::Record;
+use super::{APPLY, FINISHED, RECOVER, RESTORE, SHAPES, assert_converged, heal, lose_disk, running, strike};
+
 use crate::cluster::world::Role::Voter;
 use crate::setup::trust_log::{Change, Log};
 
 const SEEDS: u64 = 300;
 const COMMANDS_PER_SEED: usize = 8;
 
-/// The copy of the directory that is not in use.
-struct Copy {
-    wanted: Settings,
-    trust_log: Log,
-    /// For each machine, whether the copy has it, and whether it has ever had it.
-    machines: Vec<(bool, bool)>,
-    record: Option<Record>,
-}
-
-impl Copy {
-    fn of(operator: &Operator) -> Self {
-        let model = &operator.model;
-        Self {
-            wanted: model.wanted,
-            trust_log: model.trust_log.clone(),
-            machines: model
-                .computers
-                .iter()
-                .map(|computer| (computer.is_in_directory, computer.is_known))
-                .collect(),
-            record: operator.record.clone(),
-        }
-    }
-
-    /// Makes `operator` use this copy, and keeps the one that it has used.
-    fn swap(&mut self, operator: &mut Operator) {
-        let copy = std::mem::replace(self, Self::of(operator));
-        operator.model.wanted = copy.wanted;
-        operator.model.trust_log = copy.trust_log;
-        operator.record = copy.record;
-        for (computer, flags) in operator.model.computers.iter_mut().zip(copy.machines) {
-            (computer.is_in_directory, computer.is_known) = flags;
-        }
+/// Makes `operator` use the copy of the directory that `other` has, and gives `other` its own.
+fn swap_copies(operator: &mut Operator, other: &mut Operator) {
+    swap(&mut operator.model.wanted, &mut other.model.wanted);
+    swap(&mut operator.model.trust_log, &mut other.model.trust_log);
+    swap(&mut operator.record, &mut other.record);
+    for (own, other) in operator.model.computers.iter_mut().zip(&mut other.model.computers) {
+        swap(&mut own.is_in_directory, &mut other.is_in_directory);
+        swap(&mut own.is_known, &mut other.is_known);
     }
 }
 
 /// Does to the directory what `kelson cluster pull` does. `setup/pull/tests.rs` tests that command's own
 /// merge.
-fn pull(operator: &mut Operator) {
+pub(super) fn pull(operator: &mut Operator) {
     let model = &mut operator.model;
     let read_machines: Vec<_> = (0..model.computers.len())
         .filter(|index| model.responds(*index) && model.computers[*index].installed.is_some())
@@ -91,65 +69,6 @@ fn pull(operator: &mut Operator) {
     logs.iter().for_each(|log| model.trust_log.merge(log));
 }
 
-/// Returns the first command that `message` names, and whose condition holds. `None` stands for `pull`.
-fn advice(message: &str, operator: &Operator) -> Option<Command> {
-    if message.contains("If a restore from another copy of the cluster directory was interrupted")
-        || message.contains("'kelson cluster restore' is unfinished")
-    {
-        return Some(Command::Restore(Vec::new()));
-    }
-    let (_, rest) = message.split_once("'kelson cluster ").unwrap_or_else(|| panic!("no remedy: {message}"));
-    let words: Vec<_> = rest.split('\'').next().unwrap().split(' ').collect();
-    let machine = || usize::from(words[2].as_bytes()[1] - b'0');
-    Some(match words[0] {
-        "pull" => return None,
-        "apply" => APPLY,
-        "restart" => Command::Restart(machine()),
-        "add"
-            if message.contains("If the member still has its data")
-                && operator.model.membership(machine()).is_none() =>
-        {
-            match message.contains("--without") {
-                true if message.contains("restore") => Command::Restore(vec![machine()]),
-                true => Command::Recover(vec![machine()]),
-                false => Command::Remove(machine()),
-            }
-        }
-        "add" => Command::Add(machine()),
-        "remove" => Command::Remove(machine()),
-        "replace" => Command::Replace(machine()),
-        "recover" => Command::Recover(Vec::new()),
-        "restore" => Command::Restore(Vec::new()),
-        _ => panic!("no remedy: {message}"),
-    })
-}
-
-/// Runs the command that the last message names, until `apply` has nothing to say.
-fn follow_last_message(operator: &mut Operator) {
-    let mut command = APPLY;
-    for _ in 0..16 {
-        let message = match operator.run(&command) {
-            Ending::Done(leftovers) if leftovers.is_empty() && command == APPLY => return,
-            Ending::Refused(cause) => cause,
-            Ending::Done(mut leftovers) => {
-                leftovers.pop().unwrap_or_else(|| "'kelson cluster apply'".to_owned())
-            }
-            Ending::Interrupted => unreachable!("nothing interrupts it"),
-        };
-        println!("{command:?}: {message}");
-        if message.contains("delete unfinished.json") {
-            operator.record = None;
-        }
-        if message.contains("'kelson cluster ") || !message.contains("run the command again") {
-            match advice(&message, operator) {
-                Some(next) => command = next,
-                None => pull(operator),
-            }
-        }
-    }
-    panic!("the remedies do not end");
-}
-
 fn any_command(random: &mut StdRng, operator: &Operator, next_version: u32) -> Option<Command> {
     let computers = &operator.model.computers;
     let machine = random.random_range(0..computers.len());
@@ -161,8 +80,8 @@ fn any_command(random: &mut StdRng, operator: &Operator, next_version: u32) -> O
         2 if is_present => Command::Replace(machine),
         3 if is_present && has_others => Command::Remove(machine),
         2..=4 => Command::Add(machine),
-        5 => Command::Restore(Vec::new()),
-        6 => Command::Recover(Vec::new()),
+        5 => RESTORE,
+        6 => RECOVER,
         7 => Command::Reboot,
         8 => APPLY,
         9 | 10 => Command::Revoke(next_version),
@@ -179,11 +98,11 @@ fn after_any_commands_from_two_copies_the_last_message_leads_to_a_healthy_cluste
         println!("seed {seed}");
         let random = &mut StdRng::seed_from_u64(seed);
         let mut operator = running(SHAPES[random.random_range(0..SHAPES.len())]);
-        let mut other_copy = Copy::of(&operator);
+        let mut other_copy = operator.clone();
         for next_version in (2..).take(COMMANDS_PER_SEED) {
             if random.random() {
                 println!("the other copy");
-                other_copy.swap(&mut operator);
+                swap_copies(&mut operator, &mut other_copy);
             }
             let machine = random.random_range(0..operator.model.computers.len());
             match random.random_range(0..12) {
@@ -207,7 +126,7 @@ fn after_any_commands_from_two_copies_the_last_message_leads_to_a_healthy_cluste
             }
         }
         heal(&mut operator.model);
-        follow_last_message(&mut operator);
+        advice::follow(&mut operator, APPLY);
         assert_converged(&mut operator);
     }
 }
@@ -215,25 +134,20 @@ fn after_any_commands_from_two_copies_the_last_message_leads_to_a_healthy_cluste
 #[test]
 fn an_older_copy_undoes_no_setting_until_it_has_pulled_or_sets_that_itself() {
     let mut operator = running(&[Voter; 3]);
-    let mut other_copy = Copy::of(&operator);
+    let mut other_copy = operator.clone();
     assert_eq!(operator.run(&Command::Set(2)), FINISHED);
-    other_copy.swap(&mut operator);
-    assert!(
-        matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("'kelson cluster pull DIR'"))
-    );
-    // A re-created member would get the old setting, so a rescue needs a pull first.
+    swap_copies(&mut operator, &mut other_copy);
+    operator.assert_refuses(&APPLY, "'kelson cluster pull DIR'");
+    // A new member would get the old setting.
     let mut rescuer = operator.clone();
-    lose_disk(&mut rescuer.model, 1);
-    for command in [Command::Replace(1), Command::Add(3), Command::Restore(Vec::new())] {
-        assert!(matches!(rescuer.run(&command), Ending::Refused(cause) if cause.contains("outdated copy")));
-    }
+    assert!(matches!(rescuer.run(&Command::Add(3)), Ending::Refused(_)));
     pull(&mut rescuer);
-    assert_eq!(rescuer.run(&Command::Replace(1)), FINISHED);
-    assert_eq!(rescuer.model.computers[1].running.unwrap().version, 2);
+    assert_eq!(rescuer.run(&Command::Add(3)), FINISHED);
+    assert_eq!(rescuer.model.computers[3].running.unwrap().version, 2);
     // A restart deploys no setting, so it needs no pull.
     assert_eq!(operator.run(&Command::Reboot), FINISHED);
     assert_eq!(operator.run(&Command::Set(3)), FINISHED);
-    other_copy.swap(&mut operator);
+    swap_copies(&mut operator, &mut other_copy);
     pull(&mut operator);
     assert_converged(&mut operator);
     assert_eq!(operator.model.wanted.version, 3);
@@ -242,14 +156,14 @@ fn an_older_copy_undoes_no_setting_until_it_has_pulled_or_sets_that_itself() {
 #[test]
 fn a_copy_that_lacks_a_revocation_reports_the_member_that_has_missed_it() {
     let mut operator = running(&[Voter; 3]);
-    let mut other_copy = Copy::of(&operator);
+    let mut other_copy = operator.clone();
     strike(&mut operator.model, 2, Fault::Off);
     operator.run(&Command::Revoke(1));
     heal(&mut operator.model);
-    other_copy.swap(&mut operator);
+    swap_copies(&mut operator, &mut other_copy);
     let ending = format!("{:?}", operator.run(&Command::Reboot));
     assert!(ending.contains("m2 still accepts the revoked client app1"), "{ending}");
-    follow_last_message(&mut operator);
+    advice::follow(&mut operator, APPLY);
     assert_converged(&mut operator);
 }
 
@@ -257,19 +171,17 @@ fn a_copy_that_lacks_a_revocation_reports_the_member_that_has_missed_it() {
 fn a_restore_that_a_colleague_has_finished_is_not_begun_again() {
     for is_down in [false, true] {
         let mut operator = running(&[Voter; 3]);
-        let mut other_copy = Copy::of(&operator);
-        let restore = Command::Restore(Vec::new());
-        operator.run_with(&restore, |model| model.histories.len() == 1);
-        other_copy.swap(&mut operator);
-        assert_eq!(operator.run(&restore), FINISHED);
+        let mut other_copy = operator.clone();
+
+        operator.run_with(&RESTORE, |model| model.histories.len() == 1);
+        swap_copies(&mut operator, &mut other_copy);
+        assert_eq!(operator.run(&RESTORE), FINISHED);
         let colleagues_cluster = operator.model.live();
-        other_copy.swap(&mut operator);
+        swap_copies(&mut operator, &mut other_copy);
         if is_down {
             (0..3).for_each(|machine| operator.model.computers[machine].running = None);
         }
-        assert!(
-            matches!(operator.clone().run(&restore), Ending::Refused(cause) if cause.contains("obsolete"))
-        );
+        operator.clone().assert_refuses(&RESTORE, "obsolete");
         assert_eq!(operator.run(&APPLY), FINISHED);
         assert_eq!(operator.model.live(), colleagues_cluster);
         assert!(operator.record.is_none());

@@ -1,12 +1,15 @@
 //! Runs `decide` against a model of machines. `operator.rs` checks every step; the tests here check how the
 //! runs end.
 
+mod advice;
 mod arbitrary;
 mod colleagues;
 mod example;
 mod model;
 mod operator;
 mod static_pods;
+
+use std::ops::Range;
 
 use kelson_shared::base::version::{KELSON_VERSION, PREVIOUS_RELEASE};
 use rand::rngs::StdRng;
@@ -20,11 +23,13 @@ use crate::cluster::forecast::Forecast;
 use crate::cluster::plan;
 use crate::cluster::world::Role::{Replica, Voter, Witness};
 use crate::cluster::world::{
-    Condition, Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, THE_BINARY, World,
+    Condition, Difference, Goal, Intent, Next, Reach, Restarts, Role, RunState, Step, World,
 };
 use crate::setup::trust_log::Change;
 
 const APPLY: Command = Command::Apply(Restarts::StoppedOrChanged);
+const RECOVER: Command = Command::Recover(Vec::new());
+const RESTORE: Command = Command::Restore(Vec::new());
 const FINISHED: Ending = Ending::Done(Vec::new());
 const SEEDS: u64 = 400;
 
@@ -42,6 +47,13 @@ fn running(roles: &[Role]) -> Operator {
     let mut operator = Operator::new(roles);
     let replica = roles.iter().position(|role| *role == Replica);
     assert_eq!(operator.run(&replica.map_or(APPLY, Command::Add)), FINISHED);
+    operator
+}
+
+/// Returns the operator of a cluster of so many `voters`, of which the `victims` have just got `fault`.
+fn struck(voters: usize, victims: Range<usize>, fault: Fault) -> Operator {
+    let mut operator = running(&vec![Voter; voters]);
+    victims.for_each(|machine| strike(&mut operator.model, machine, fault));
     operator
 }
 
@@ -99,31 +111,48 @@ fn tasks(roles: &[Role]) -> Vec<(Operator, Command)> {
     tasks.push((running(roles), Command::Add(roles.len())));
     tasks.extend((voters > 1).then(|| (running(roles), Command::Remove(0))));
     tasks.extend((voters > 2).then(|| (after(&|model| lose_disk(model, 1)), Command::Replace(1))));
-    tasks.push((running(roles), Command::Restore(Vec::new())));
+    tasks.push((running(roles), RESTORE));
     let lose_quorum = |model: &mut Model| (0..voters.div_ceil(2)).for_each(|index| lose_disk(model, index));
-    tasks.extend((voters > 1).then(|| (after(&lose_quorum), Command::Recover(Vec::new()))));
+    tasks.extend((voters > 1).then(|| (after(&lose_quorum), RECOVER)));
     tasks
+}
+
+/// Interrupts `command` after each number of decisions, and repeats it. `check` sees every state. Returns
+/// the operator of the run that was not interrupted.
+fn repeat_after_each_interruption(start: &Operator, command: &Command, check: impl Fn(&Model)) -> Operator {
+    for decisions in 0.. {
+        println!(
+            "{command:?} on {} machines, interrupted after {decisions}",
+            start.model.computers.len() - 1
+        );
+        let mut operator = start.clone();
+        let mut run = |mut left: Range<usize>| {
+            operator.run_with(command, |model| left.next().inspect(|_| check(model)).is_some())
+        };
+        let ending = run(0..decisions);
+        if ending != Ending::Interrupted {
+            assert_eq!(ending, FINISHED);
+            return operator;
+        }
+        assert_eq!(run(0..usize::MAX), FINISHED);
+        assert_converged(&mut operator);
+    }
+    unreachable!("every run ends")
+}
+
+/// Returns what a run sees that keeps the first `count` machines.
+fn world_of(model: &Model, count: usize) -> World {
+    model.observe(&Vec::from_iter((0..count).map(|index| (index, Intent::Keep))), &RunState::default())
+}
+
+fn plan_in(world: &World) -> String {
+    plan::text(world, &Forecast::of(world, &Goal::default(), &RunState::default())).join("\n")
 }
 
 #[test]
 fn a_command_that_is_interrupted_at_any_step_finishes_when_it_is_repeated() {
     for (start, command) in SHAPES.into_iter().flat_map(tasks) {
-        for decisions in 0.. {
-            println!(
-                "{command:?} on {} machines, interrupted after {decisions}",
-                start.model.computers.len() - 1
-            );
-            let (mut operator, mut left) = (start.clone(), 0..decisions);
-            let ending = operator.run_with(&command, |_| left.next().is_some());
-            if ending == Ending::Interrupted {
-                assert_eq!(operator.run(&command), FINISHED);
-            }
-            assert_converged(&mut operator);
-            if ending != Ending::Interrupted {
-                assert_eq!(ending, FINISHED);
-                break;
-            }
-        }
+        assert_converged(&mut repeat_after_each_interruption(&start, &command, |_| {}));
     }
 }
 
@@ -137,8 +166,7 @@ fn only_the_logs_of_a_majority_of_the_voters_show_that_no_write_is_lost() {
             log_ends: read.iter().map(|machine| (*machine, Default::default())).collect(),
             ..RunState::default()
         };
-        let intents: Vec<_> = (0..4).map(|index| (index, Intent::Keep)).collect();
-        super::has_read_majority(&model.observe(&intents, &run_state), &Goal::default(), &run_state)
+        super::has_read_majority(&world_of(model, 4), &Goal::default(), &run_state)
     };
     assert!(has_read_majority(&operator.model, &[0, 1], None));
     assert!(!has_read_majority(&operator.model, &[0, 1], Some(2)));
@@ -175,6 +203,7 @@ fn no_fault_makes_a_run_break_a_rule() {
         let mut tasks = tasks(roles);
         let (mut operator, command) = tasks.swap_remove(random.random_range(0..tasks.len()));
         operator.ends_before_force = seed % 2 == 0;
+        let faults = [Fault::Off, Fault::NoLogin, Fault::Frozen, Fault::Mute];
         for _ in 0..3 {
             let ending = operator.run_with(&command, |model| {
                 let machine = random.random_range(0..model.computers.len());
@@ -183,11 +212,7 @@ fn no_fault_makes_a_run_break_a_rule() {
                     1 => model.computers[machine].running = None,
                     2 => return false,
                     number @ 3..7 if model.computers[machine].fault == Fault::None => {
-                        strike(
-                            model,
-                            machine,
-                            [Fault::Off, Fault::NoLogin, Fault::Frozen, Fault::Mute][number - 3],
-                        );
+                        strike(model, machine, faults[number - 3]);
                     }
                     _ => {}
                 }
@@ -200,47 +225,35 @@ fn no_fault_makes_a_run_break_a_rule() {
         heal(&mut operator.model);
         operator.ends_before_force = false;
         operator.run(&command);
-        follow_remedies(&mut operator);
+        advice::follow(&mut operator, APPLY);
         assert_converged(&mut operator);
     }
 }
 
-/// Does what the messages of `apply` and `recover` advise, until none is left.
-fn follow_remedies(operator: &mut Operator) {
-    for _ in 0..12 {
-        let advice = match operator.run(&APPLY) {
-            Ending::Done(leftovers) if leftovers.is_empty() => return,
-            ending => format!("{ending:?}"),
-        };
-        let after = |words: &str| Some(usize::from(advice.split_once(words)?.1.as_bytes()[0] - b'0'));
-        let named = |verb: &str| after(&format!("{verb} DIR m"));
-        let hung = named("restart");
-        let has_quorum = !operator.model.live().is_empty();
-        let remedies = match (named("add"), named("replace"), named("remove")) {
-            _ if hung.is_some() => hung.map(Command::Restart).into_iter().collect::<Vec<_>>(),
-            _ if !has_quorum => {
-                let computers = operator.model.computers.iter_mut().enumerate();
-                let strangers =
-                    computers.filter(|(_, computer)| !computer.is_in_directory).map(|(machine, computer)| {
-                        computer.running = None;
-                        machine
-                    });
-                let without: Vec<_> = strangers.collect();
-                vec![Command::Recover(without.clone()), Command::Restore(without)]
-            }
-            (_, Some(machine), _) => vec![Command::Replace(machine), Command::Remove(machine)],
-            (Some(machine), ..) => vec![Command::Add(machine)],
-            (.., Some(machine)) => vec![Command::Remove(machine)],
-            _ => panic!("no remedy: {advice}"),
-        };
-        operator.forget_record();
-        let endings = remedies.iter().map(|remedy| operator.run(remedy));
-        println!(
-            "{advice} -> {:?}",
-            endings.take_while(|ending| matches!(ending, Ending::Refused(_))).collect::<Vec<_>>()
-        );
+/// `KELSON_UPDATE_DOCS=1` records a new wording.
+#[test]
+fn ordinary_runs_have_their_recorded_plans() {
+    let mut runs = tasks(&[Voter; 3]);
+    let mut outdated = running(&[Voter; 3]);
+    outdated.model.computers.iter_mut().for_each(|computer| computer.has_binary = false);
+    let mut degraded = struck(5, 2..3, Fault::Off);
+    lose_disk(&mut degraded.model, 1);
+
+    runs.extend([
+        (outdated, APPLY),
+        (running(&[Voter; 3]), Command::Revoke(1)),
+        (degraded, Command::Replace(1)),
+    ]);
+    let mut text = String::new();
+    for (mut operator, command) in runs {
+        operator.run(&command);
+        text += &format!("### {command:?}\n{}\n", operator.plan_text);
     }
-    panic!("the remedies do not end");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cluster/decide/tests/plans.txt");
+    if std::env::var_os("KELSON_UPDATE_DOCS").is_some() {
+        std::fs::write(path, &text).unwrap();
+    }
+    assert_eq!(text, std::fs::read_to_string(path).unwrap());
 }
 
 #[test]
@@ -281,8 +294,7 @@ fn a_replica_is_refused_before_any_step_only_if_the_leader_would_refuse_it() {
     for (voters, fault, is_refused) in
         [(3, Fault::Off, true), (3, Fault::NoLogin, false), (4, Fault::Off, false)]
     {
-        let mut operator = running(&vec![Voter; voters]);
-        strike(&mut operator.model, 2, fault);
+        let mut operator = struck(voters, 2..3, fault);
         operator.model.computers[voters].role = Replica;
         let ending = operator.run(&Command::Add(voters));
         let context = format!("{voters} voters, {fault:?}: {ending:?} after {:?}", operator.steps);
@@ -298,11 +310,9 @@ fn the_plan_warns_only_of_a_member_that_may_be_removed_while_it_serves() {
         let mut operator = running(&vec![Voter; voters]);
         (1..=stopped).for_each(|machine| operator.model.computers[machine].running = None);
         (0..4).for_each(|_| operator.model.tick());
-        let intents: Vec<_> =
-            (0..voters).map(|index| (index, if index == 0 { Intent::Leave } else { Intent::Keep })).collect();
-        let (goal, run_state) = (Goal::default(), RunState::default());
-        let world = operator.model.observe(&intents, &run_state);
-        let text = plan::text(&world, &Forecast::of(&world, &goal, &run_state)).join("\n");
+        let mut world = world_of(&operator.model, voters);
+        world.machines[0].intent = Intent::Leave;
+        let text = plan_in(&world);
         assert_eq!(text.contains("requests in flight will fail"), warns, "{text}");
     }
 }
@@ -328,15 +338,14 @@ fn a_member_that_is_lost_during_its_removal_can_be_left_out_of_a_recovery() {
     operator.run_with(&Command::Remove(1), |model| model.computers[0].listed.len() == 2);
     lose_disk(&mut operator.model, 1);
     (0..4).for_each(|_| operator.tick());
-    let refusal = format!("{:?}", operator.run(&Command::Recover(Vec::new())));
+    let refusal = format!("{:?}", operator.run(&RECOVER));
     assert!(refusal.contains("whose removal is unfinished") && refusal.contains("--without m1"), "{refusal}");
     assert_eq!(operator.run(&Command::Recover(vec![1])), FINISHED);
 }
 
 #[test]
 fn a_workstation_that_reaches_no_machine_is_advised_no_recovery() {
-    let mut operator = running(&[Voter; 3]);
-    (0..3).for_each(|machine| strike(&mut operator.model, machine, Fault::NoLogin));
+    let mut operator = struck(3, 0..3, Fault::NoLogin);
     let advice = format!("{:?}", operator.run(&APPLY));
     assert!(advice.contains("SSH_USER") && !advice.contains("kelson cluster re"), "{advice}");
 }
@@ -348,9 +357,7 @@ fn a_restart_that_would_cost_the_quorum_is_refused_before_any_change() {
         operator.model.wanted.version += 1;
         (0..3).for_each(|machine| strike(&mut operator.model, machine, faults[machine]));
         (0..4).for_each(|_| operator.model.tick());
-        assert!(
-            matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("could lose its quorum"))
-        );
+        operator.assert_refuses(&APPLY, "could lose its quorum");
         assert_eq!(operator.steps, []);
     }
     // Five voters can spare two.
@@ -367,7 +374,7 @@ fn a_change_that_makes_a_member_exit_is_taken_back_also_after_an_interruption() 
         let (mut operator, mut left) = (running(&[Voter; 3]), 0..decisions);
         operator.model.wanted.version = BAD_VERSION;
         operator.run_with(&APPLY, |_| left.next().is_some());
-        assert!(matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("were rolled back")));
+        operator.assert_refuses(&APPLY, "were rolled back");
         operator.model.tick();
         assert!((0..3).all(|index| operator.model.serves(index)
             && operator.model.computers[index].installed.unwrap().version == 1));
@@ -376,8 +383,7 @@ fn a_change_that_makes_a_member_exit_is_taken_back_also_after_an_interruption() 
 
 #[test]
 fn a_member_that_was_broken_before_keeps_no_change_from_the_others() {
-    let mut operator = running(&[Voter; 5]);
-    strike(&mut operator.model, 4, Fault::Corrupt);
+    let mut operator = struck(5, 4..5, Fault::Corrupt);
     operator.tick();
     assert!(
         matches!(operator.run(&Command::Set(2)), Ending::Done(leftovers) if leftovers[0].contains("replace DIR m4"))
@@ -386,34 +392,28 @@ fn a_member_that_was_broken_before_keeps_no_change_from_the_others() {
     // A member that was only stopped shows a bad change, which then reaches no other.
     let mut operator = running(&[Voter; 5]);
     operator.model.computers[4].running = None;
-    assert!(
-        matches!(operator.run(&Command::Set(BAD_VERSION)), Ending::Refused(cause) if cause.contains("were rolled back"))
-    );
+    operator.assert_refuses(&Command::Set(BAD_VERSION), "were rolled back");
     assert!(!operator.steps.iter().any(|step| matches!(step, Step::Start(0..4) | Step::Deliver(0..4))));
 }
 
 #[test]
 fn a_restore_leaves_out_no_quorum_that_serves() {
     for command in [Command::Restore, Command::Recover] {
-        let mut operator = running(&[Voter; 3]);
-        (1..3).for_each(|machine| strike(&mut operator.model, machine, Fault::NoLogin));
+        let mut operator = struck(3, 1..3, Fault::NoLogin);
         for stops_own in [false, true] {
             operator.model.computers[0].running.take_if(|_| stops_own);
-            assert!(
-                matches!(operator.run(&command(vec![1, 2])), Ending::Refused(cause) if cause.contains("cannot stop (m1, m2)"))
-            );
+            operator.assert_refuses(&command(vec![1, 2]), "cannot stop (m1, m2)");
         }
     }
     // The harmless case: the member that keeps running is no quorum.
-    let mut operator = running(&[Voter; 3]);
-    strike(&mut operator.model, 2, Fault::NoLogin);
+    let mut operator = struck(3, 2..3, Fault::NoLogin);
     assert_eq!(operator.run(&Command::Restore(vec![2])), FINISHED);
 }
 
 #[test]
 fn a_restore_that_stops_before_it_changes_data_starts_the_members_again() {
     let mut operator = running(&[Voter; 5]);
-    let ending = operator.run_with(&Command::Restore(Vec::new()), |model| {
+    let ending = operator.run_with(&RESTORE, |model| {
         if model.computers[2].running.is_none() {
             strike(model, 4, Fault::Off);
         }
@@ -435,8 +435,7 @@ fn a_failed_first_start_leaves_no_service_enabled() {
 
 #[test]
 fn members_that_have_learned_of_their_removal_are_not_started() {
-    let mut operator = running(&[Voter; 3]);
-    (1..3).for_each(|machine| strike(&mut operator.model, machine, Fault::Off));
+    let mut operator = struck(3, 1..3, Fault::Off);
     assert_eq!(operator.run(&Command::Recover(vec![1, 2])), FINISHED);
     strike(&mut operator.model, 0, Fault::Off);
     for computer in &mut operator.model.computers[1..3] {
@@ -517,8 +516,7 @@ fn a_rolling_restart_ends_at_the_first_member_that_does_not_come_back() {
         assert_eq!(operator.steps, [Step::Reboot(1)], "{fault:?}");
     }
     // The harmless case: a member that was down before does not stop the others' restarts.
-    let mut operator = running(&[Voter; 5]);
-    strike(&mut operator.model, 4, Fault::Corrupt);
+    let mut operator = struck(5, 4..5, Fault::Corrupt);
     operator.tick();
     assert!(matches!(operator.run(&Command::Reboot), Ending::Done(leftovers) if leftovers.len() == 1));
     assert_eq!(operator.steps.len(), 5);
@@ -526,8 +524,7 @@ fn a_rolling_restart_ends_at_the_first_member_that_does_not_come_back() {
 
 #[test]
 fn a_tls_error_is_never_a_reason_to_recover_or_to_replace() {
-    let mut model = running(&[Voter; 3]).model;
-    (0..3).for_each(|machine| strike(&mut model, machine, Fault::Mute));
+    let mut model = struck(3, 0..3, Fault::Mute).model;
     (0..4).for_each(|_| model.tick());
     let run_state = RunState::default();
     for intent in [Intent::Keep, Intent::Replace] {
@@ -550,10 +547,8 @@ fn an_outdated_directory_founds_no_cluster_and_drops_no_member() {
 
     let mut operator = running(&[Voter; 3]);
     operator.model.computers[2].is_in_directory = false;
-    for command in [APPLY, Command::Add(3), Command::Restore(Vec::new())] {
-        assert!(
-            matches!(operator.run(&command), Ending::Refused(cause) if cause.contains("which is missing from the cluster directory"))
-        );
+    for command in [APPLY, Command::Add(3), RESTORE] {
+        operator.assert_refuses(&command, "which is missing from the cluster directory");
     }
 }
 
@@ -561,7 +556,6 @@ fn an_outdated_directory_founds_no_cluster_and_drops_no_member() {
 /// serving.
 #[test]
 fn an_outdated_directory_starts_no_cluster_beside_members_that_it_lacks() {
-    let (restore, recover) = (Command::Restore(Vec::new()), Command::Recover(Vec::new()));
     for has_data in [false, true] {
         let mut operator = running(&[Voter; 3]);
         operator.model.computers[0].running = None;
@@ -570,23 +564,18 @@ fn an_outdated_directory_starts_no_cluster_beside_members_that_it_lacks() {
         for computer in &mut operator.model.computers[1..] {
             (computer.is_in_directory, computer.is_known) = (false, false);
         }
-        for command in [&restore, &recover, &APPLY, &restore] {
-            let ending = operator.run(command);
-            assert!(
-                matches!(&ending, Ending::Refused(cause) if cause.contains("'kelson cluster pull DIR'")),
-                "{ending:?}"
-            );
+        for command in [&RESTORE, &RECOVER, &APPLY, &RESTORE] {
+            operator.assert_refuses(command, "'kelson cluster pull DIR'");
         }
         (1..3).for_each(|index| strike(&mut operator.model, index, Fault::Off));
         assert_eq!(operator.run(&Command::Restore(vec![1, 2])), FINISHED);
     }
     // The harmless case: a machine was off during a removal.
-    let mut operator = running(&[Voter; 5]);
-    strike(&mut operator.model, 0, Fault::Off);
+    let mut operator = struck(5, 0..1, Fault::Off);
     operator.run(&Command::Remove(4));
     heal(&mut operator.model);
     (0..4).for_each(|index| lose_disk(&mut operator.model, index));
-    assert_eq!(operator.run(&restore), FINISHED);
+    assert_eq!(operator.run(&RESTORE), FINISHED);
 }
 
 #[test]
@@ -595,7 +584,7 @@ fn a_change_that_makes_members_exit_is_taken_back_on_all_that_were_down() {
         let mut operator = running(roles);
         operator.model.computers.iter_mut().for_each(|computer| computer.running = None);
         operator.model.wanted.version = BAD_VERSION;
-        assert!(matches!(operator.run(&APPLY), Ending::Refused(cause) if cause.contains("were rolled back")));
+        operator.assert_refuses(&APPLY, "were rolled back");
         operator.model.tick();
         assert!((0..roles.len()).all(|index| operator.model.serves(index)), "{roles:?}");
     }
@@ -605,17 +594,15 @@ fn a_change_that_makes_members_exit_is_taken_back_on_all_that_were_down() {
 fn the_plan_names_a_change_of_the_release() {
     let model = running(&[Voter; 3]).model;
     let text = |version: &str, recipients: usize| {
-        let run_state = RunState::default();
-        let mut world = model.observe(&[0, 1, 2].map(|index| (index, Intent::Keep)), &run_state);
+        let mut world = world_of(&model, 3);
         world.binary_version = Some(version.to_owned());
         for (index, machine) in world.machines.iter_mut().enumerate() {
             if let Reach::Reachable(host) = &mut machine.reach {
-                host.view.as_mut().unwrap().version = "7.9.0".to_owned();
                 host.needs_upload = index < recipients;
-                host.outdated.extend(host.needs_upload.then(|| THE_BINARY.to_owned()));
+                host.outdated.extend(host.needs_upload.then_some(Difference::Binary));
             }
         }
-        plan::text(&world, &Forecast::of(&world, &Goal::default(), &run_state)).join("\n")
+        plan_in(&world)
     };
     assert!(text("7.8.0", 3).contains("Upload Kelson 7.8.0 to m0") && text("7.8.0", 3).contains("DOWNGRADE"));
     assert!(text("7.10.0", 3).contains("That is an upgrade") && text("7.10.0", 1).contains("both releases"));
@@ -627,14 +614,13 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
     let model = running(&[Voter; 3]).model;
     // A `!` marks a member that runs and does not serve, and an empty version one that is stopped.
     let refusal_of = |goal: &Goal, versions: [&str; 3], binary: &str| {
-        let run_state = RunState::default();
-        let mut world = model.observe(&[0, 1, 2].map(|index| (index, Intent::Keep)), &run_state);
+        let mut world = world_of(&model, 3);
         world.binary_version = Some(binary.to_owned());
         for (machine, marked) in world.machines.iter_mut().zip(versions) {
             let (Reach::Reachable(host), version) = (&mut machine.reach, marked.trim_end_matches('!')) else {
                 unreachable!("all machines are reachable");
             };
-            host.outdated.extend((version != binary).then(|| THE_BINARY.to_owned()));
+            host.outdated.extend((version != binary).then_some(Difference::Binary));
             host.view.as_mut().unwrap().version = version.to_owned();
             if version.is_empty() {
                 (host.condition, host.view) = (Condition::Stopped, None);
@@ -645,7 +631,7 @@ fn a_run_that_would_skip_a_release_is_refused_before_its_first_step() {
             }
             world.running_versions.insert(machine.name.clone(), version.to_owned());
         }
-        match decide(&world, goal, &run_state) {
+        match decide(&world, goal, &RunState::default()) {
             Next::Refuse(text) => text,
             _ => String::new(),
         }
@@ -690,9 +676,7 @@ fn a_recovery_needs_each_machine_or_its_name() {
         let mut operator = running(&[Voter; 3]);
         lose_disk(&mut operator.model, 0);
         strike(&mut operator.model, 1, Fault::Off);
-        assert!(
-            matches!(operator.run(&command(Vec::new())), Ending::Refused(cause) if cause.contains("--without m1"))
-        );
+        operator.assert_refuses(&command(Vec::new()), "--without m1");
         assert_eq!(operator.run(&command(vec![1])), FINISHED);
         heal(&mut operator.model);
         assert_eq!(operator.run(&Command::Replace(1)), FINISHED);
@@ -706,8 +690,7 @@ fn members_that_were_left_out_cannot_start_again_once_a_command_has_seen_them() 
         .into_iter()
         .flat_map(|command| [(command, APPLY), (command, Command::Replace(1))])
     {
-        let mut operator = running(&[Voter; 3]);
-        (1..3).for_each(|index| strike(&mut operator.model, index, Fault::Off));
+        let mut operator = struck(3, 1..3, Fault::Off);
         assert_eq!(operator.run(&command(vec![1, 2])), FINISHED);
         // Their members exit, and systemd is about to start them again.
         (1..3).for_each(|index| operator.model.computers[index].fault = Fault::None);
@@ -725,8 +708,7 @@ fn members_that_were_left_out_cannot_start_again_once_a_command_has_seen_them() 
 
 #[test]
 fn the_advice_for_a_move_names_the_form_with_an_address() {
-    let (mut model, run_state) = (running(&[Voter; 3]).model, RunState::default());
-    strike(&mut model, 2, Fault::Off);
+    let (model, run_state) = (struck(3, 2..3, Fault::Off).model, RunState::default());
     for intents in [[(2, Intent::Replace)], [(3, Intent::Keep)]] {
         let mut world =
             model.observe(&[&[(0, Intent::Keep), (1, Intent::Keep)], &intents[..]].concat(), &run_state);
@@ -741,9 +723,7 @@ fn recover_refuses_while_a_quorum_serves_or_can_be_started() {
     let mut operator = running(&[Voter; 3]);
     lose_disk(&mut operator.model, 0);
     for words in ["has a quorum", "are a quorum"] {
-        assert!(
-            matches!(operator.run(&Command::Recover(Vec::new())), Ending::Refused(cause) if cause.contains(words))
-        );
+        operator.assert_refuses(&RECOVER, words);
         operator.model.computers[1].running = None;
     }
 }
@@ -760,8 +740,7 @@ fn a_repeated_recover_gives_up_no_quorum_that_has_returned() {
                 println!(
                     "{count} voters, {decisions} decisions, {returned:b} return, {is_cut}, {stops_them}"
                 );
-                let (mut operator, mut left) = (running(&vec![Voter; count]), 0..decisions);
-                (1..count).for_each(|index| strike(&mut operator.model, index, Fault::Off));
+                let (mut operator, mut left) = (struck(count, 1..count, Fault::Off), 0..decisions);
                 operator.ends_before_force = is_cut;
                 let ending = operator
                     .run_with(&Command::Recover((1..count).collect::<Vec<_>>()), |_| left.next().is_some());
@@ -795,14 +774,13 @@ fn a_repeated_recover_keeps_the_writes_of_a_forced_survivor_that_has_stopped_or_
     for hangs in [false, true] {
         let mut operator = running(&[Voter; 5]);
         (0..3).for_each(|index| lose_disk(&mut operator.model, index));
-        let command = Command::Recover(Vec::new());
-        operator.run_with(&command, |model| model.histories.len() == 1);
+        operator.run_with(&RECOVER, |model| model.histories.len() == 1);
         match hangs {
             true => strike(&mut operator.model, 4, Fault::Frozen),
             false => operator.model.computers[4].running = None,
         }
         (0..4).for_each(|_| operator.model.tick());
-        assert_eq!(operator.run(&command), FINISHED);
+        assert_eq!(operator.run(&RECOVER), FINISHED);
         assert_eq!(operator.model.live(), [1]);
     }
 }
@@ -810,13 +788,12 @@ fn a_repeated_recover_keeps_the_writes_of_a_forced_survivor_that_has_stopped_or_
 #[test]
 fn the_advice_for_a_member_that_hangs_is_a_restart_and_keeps_the_cluster() {
     for loses_disk in [false, true] {
-        let mut operator = running(&[Voter; 3]);
-        strike(&mut operator.model, 1, Fault::Frozen);
+        let mut operator = struck(3, 1..2, Fault::Frozen);
         if loses_disk {
             lose_disk(&mut operator.model, 2);
         }
         (0..4).for_each(|_| operator.model.tick());
-        let others = [Command::Recover(Vec::new()), Command::Replace(1)];
+        let others = [RECOVER, Command::Replace(1)];
         for command in [APPLY].iter().chain(others.iter().filter(|_| loses_disk)) {
             let advice = format!("{:?}", operator.run(command));
             assert!(
@@ -824,7 +801,7 @@ fn the_advice_for_a_member_that_hangs_is_a_restart_and_keeps_the_cluster() {
                 "{advice}"
             );
         }
-        follow_remedies(&mut operator);
+        advice::follow(&mut operator, APPLY);
         assert_converged(&mut operator);
         assert_eq!(operator.model.histories.len(), 1);
     }
@@ -834,10 +811,9 @@ fn the_advice_for_a_member_that_hangs_is_a_restart_and_keeps_the_cluster() {
 fn a_repeated_recover_starts_an_added_member_before_it_adds_the_next() {
     let mut operator = running(&[Voter; 3]);
     (1..3).for_each(|machine| lose_disk(&mut operator.model, machine));
-    let recover = Command::Recover(Vec::new());
-    operator.run_with(&recover, |model| model.histories.last().unwrap().members.len() != 2);
+    operator.run_with(&RECOVER, |model| model.histories.last().unwrap().members.len() != 2);
     assert_eq!(operator.steps.last(), Some(&Step::AddMember(1)));
-    assert_eq!(operator.run(&recover), FINISHED);
+    assert_eq!(operator.run(&RECOVER), FINISHED);
     assert_eq!(operator.steps, [Step::Start(1), Step::AddMember(2), Step::Start(2)]);
 }
 
@@ -852,18 +828,13 @@ fn a_repeated_replacement_spares_the_new_member() {
 fn of_two_runs_at_once_at_most_one_stops_a_member() {
     for count in [2, 3, 4, 5] {
         let operator = running(&vec![Voter; count]);
-        let intents: Vec<_> = (0..count).map(|index| (index, Intent::Keep)).collect();
         let stops_one = |locked: u32| {
             let mut model = operator.model.clone();
             (0..count)
                 .filter(|index| (locked >> index) & 1 == 0)
                 .for_each(|index| strike(&mut model, index, Fault::NoLogin));
-            let (goal, run_state) =
-                (Goal { restarts: Restarts::All, ..Goal::default() }, RunState::default());
-            matches!(
-                decide(&model.observe(&intents, &run_state), &goal, &run_state),
-                Next::Do(Step::Start(_))
-            )
+            let goal = Goal { restarts: Restarts::All, ..Goal::default() };
+            matches!(decide(&world_of(&model, count), &goal, &RunState::default()), Next::Do(Step::Start(_)))
         };
         assert!(stops_one(u32::MAX));
         assert!((0..1 << count).all(|locked| !(stops_one(locked) && stops_one(!locked))));

@@ -1,8 +1,8 @@
 //! [`Model`]: machines and members as they really are, of which `decide` sees only what a run could observe.
 
 use crate::cluster::world::{
-    ApiServer, Condition, Data, Entry, Fallback, HostState, Identity, Intent, Machine, Reach, Role, RunState,
-    Suffrage, View, World,
+    ApiServer, Condition, Data, Difference, Entry, Fallback, HostState, Identity, Intent, Machine, Reach,
+    Role, RunState, Suffrage, View, World,
 };
 use crate::setup::trust_log::{Change, Log};
 
@@ -41,11 +41,11 @@ pub(super) enum Fault {
     Mute,
     /// It belongs to somebody else.
     Foreign,
-    /// Its member exits at every start, whatever its settings are.
+    /// Its member exits at every start on its present data, whatever its settings are.
     Corrupt,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
     pub version: u32,
     /// `ETCD_INITIAL_CLUSTER_STATE=new`.
@@ -61,9 +61,17 @@ pub(super) struct Disk {
     pub log: u64,
     /// Whether its member has learned of its removal.
     pub was_removed: bool,
+    /// Whether it is a copy that the peers have seen a later state of, so that its member only waits.
+    pub is_old_copy: bool,
 }
 
-#[derive(Clone, Debug)]
+impl Disk {
+    pub(super) fn new(history: usize, member_id: String) -> Self {
+        Self { history, member_id, log: 0, was_removed: false, is_old_copy: false }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
 pub(super) struct Computer {
     pub role: Role,
     pub fault: Fault,
@@ -97,7 +105,7 @@ pub(super) struct History {
     pub committed: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub computers: Vec<Computer>,
     pub histories: Vec<History>,
@@ -121,36 +129,22 @@ impl Model {
     pub(super) fn new(roles: &[Role]) -> Self {
         let bare = |(index, role): (usize, &Role)| Computer {
             role: *role,
-            fault: Fault::None,
             is_in_directory: index < roles.len(),
             is_known: index < roles.len(),
-            listed: Vec::new(),
-            has_binary: false,
-            installed: None,
-            trust_log: Log::default(),
-            replaced_versions: Vec::new(),
-            former: None,
-            running: None,
-            is_enabled: false,
-            disk: None,
-            idle_ticks: 0,
-            control_plane: None,
+            ..Computer::default()
         };
         Self {
             computers: roles.iter().chain(&[Role::Voter]).enumerate().map(bare).collect(),
-            histories: Vec::new(),
+
             wanted: Settings { version: 1, bootstraps: true },
-            trust_log: Log::default(),
             recipients: (0..=roles.len()).collect(),
-            recreated: Vec::new(),
-            next_id: 0,
+            ..Self::default()
         }
     }
 
     pub(super) fn new_entry(&mut self, machine: usize, suffrage: Suffrage) -> Entry {
         self.next_id += 1;
-        let (id, name) = (format!("{:x}", self.next_id), String::new());
-        Entry { id, name, peer_urls: vec![url(machine)], suffrage, is_connected: false }
+        Entry { id: format!("{:x}", self.next_id), suffrage, ..Entry::voter("", &url(machine)) }
     }
 
     /// Begins a history of the voters among `machines`, and returns its index.
@@ -171,7 +165,13 @@ impl Model {
     }
 
     fn is_up(&self, machine: usize) -> bool {
-        self.computers[machine].running.is_some() && self.computers[machine].fault != Fault::Frozen
+        self.computers[machine].running.is_some()
+            && self.computers[machine].fault != Fault::Frozen
+            && !self.is_old_copy(machine)
+    }
+
+    pub(super) fn is_old_copy(&self, machine: usize) -> bool {
+        self.computers[machine].disk.as_ref().is_some_and(|disk| disk.is_old_copy)
     }
 
     /// Whether more than half of the voters of `history` are on machines that `counts`.
@@ -230,7 +230,10 @@ impl Model {
         for history in self.live() {
             self.histories[history].committed += 1;
             for machine in 0..self.computers.len() {
-                if self.is_up(machine) && self.membership(machine).is_some_and(|(of, _)| of == history) {
+                if self.is_old_copy(machine) {
+                    self.computers[machine].running = None;
+                } else if self.is_up(machine) && self.membership(machine).is_some_and(|(of, _)| of == history)
+                {
                     let (disk, history) =
                         (self.computers[machine].disk.as_mut().unwrap(), &mut self.histories[history]);
                     let entry = history.members.iter_mut().find(|entry| entry.id == disk.member_id).unwrap();
@@ -264,10 +267,10 @@ impl Model {
     /// An empty member takes an id that has never served, or exits.
     fn enter(&mut self, machine: usize, settings: Settings) {
         let history = match settings.bootstraps {
-            true if self.histories.is_empty() => {
-                Some(self.begin_history("founded", (0..self.computers.len()).collect::<Vec<_>>()))
+            true if self.computers.iter().all(|computer| computer.disk.is_none()) => {
+                Some(self.begin_history("founded", (0..self.computers.len()).collect()))
             }
-            true => Some(0),
+            true => self.histories.iter().rposition(|history| history.cluster_id == "founded"),
             false => self.live().pop(),
         };
         let entry = history.and_then(|history| {
@@ -278,9 +281,7 @@ impl Model {
             ))
         });
         match entry {
-            Some((history, member_id)) => {
-                self.computers[machine].disk = Some(Disk { history, member_id, log: 0, was_removed: false })
-            }
+            Some((history, member_id)) => self.computers[machine].disk = Some(Disk::new(history, member_id)),
             None => self.computers[machine].running = None,
         }
     }
@@ -346,7 +347,8 @@ impl Model {
         ![Fault::Off, Fault::NoLogin, Fault::Foreign].contains(&self.computers[machine].fault)
     }
 
-    /// Returns a logged change that a run with `intents` would undo.
+    /// Returns a logged change that a run with `intents` would undo. The `set` lines stand in for the record
+    /// of deployments, which `deployments/tests.rs` covers.
     fn undone_change(&self, intents: &[(usize, Intent)]) -> Option<String> {
         let reachable =
             intents.iter().filter(|(index, intent)| self.responds(*index) && *intent != Intent::Leave);
@@ -426,14 +428,33 @@ impl Model {
             _ if self.serves(machine) => Condition::Serving,
             _ => Condition::NotServing("no quorum".to_owned()),
         };
-        let has_report = matches!(condition, Condition::Serving | Condition::NotServing(_));
+        let has_report =
+            matches!(condition, Condition::Serving | Condition::NotServing(_)) && !self.is_old_copy(machine);
         let has_failed = was_started && (computer.running.is_none() || computer.idle_ticks > 8);
         let runs_other = |settings: Option<Settings>| {
             computer
                 .running
                 .is_some_and(|running| Some(running.version) != settings.map(|settings| settings.version))
         };
+        let new_version = |old: Option<Settings>, new: Settings| {
+            let [from, to] = [old?, new].map(|settings| settings.version.to_string());
+            (from != to).then(|| Difference::Variable { name: "VERSION".to_owned(), from, to })
+        };
+        let file = |path: &str, is_outdated: bool| is_outdated.then(|| Difference::File(path.to_owned()));
+        let (target, lines) = (self.target(machine), self.undelivered_lines(machine));
+        let binary = (!computer.has_binary).then_some(Difference::Binary);
+        let outdated = [
+            binary.clone(),
+            file("kelson.env", computer.installed != Some(target)),
+            file("client-ca.crl", !lines.revocations().is_empty()),
+            file("trust.log", !lines.is_empty()),
+            new_version(computer.installed, target),
+        ];
+        let restart_reasons = [binary, new_version(computer.running, self.wanted)];
+        let may_restart = self.recipients.contains(&machine) && computer.running.is_some();
+        let is_recreated_anew = self.recreated.contains(&machine) && computer.installed != Some(self.wanted);
         HostState {
+            is_old_copy: self.is_old_copy(machine) && matches!(condition, Condition::NotServing(_)),
             view: identity.clone().filter(|_| has_report).and_then(|identity| self.view(machine, identity)),
             data: identity.map_or(Data::None, Data::Of),
             condition,
@@ -448,13 +469,7 @@ impl Model {
                 .listed
                 .iter()
                 .filter(|index| !self.computers[**index].is_known)
-                .map(|index| Entry {
-                    id: String::new(),
-                    name: format!("m{index}"),
-                    peer_urls: vec![url(*index)],
-                    suffrage: Suffrage::Voter,
-                    is_connected: false,
-                })
+                .map(|index| Entry::voter(&format!("m{index}"), &url(*index)))
                 .collect(),
             api_server: match computer
                 .control_plane
@@ -465,20 +480,9 @@ impl Model {
                 Some(_) => ApiServer::Down,
             },
             needs_upload: !computer.has_binary,
-            outdated: (computer.installed != Some(self.target(machine))
-                || !self.undelivered_lines(machine).is_empty())
-            .then(|| "settings".to_owned())
-            .into_iter()
-            .collect(),
-            outdated_after_recreation: (self.recreated.contains(&machine)
-                && computer.installed != Some(self.wanted))
-            .then(|| "settings".to_owned())
-            .into_iter()
-            .collect(),
-            restart_reasons: (self.recipients.contains(&machine) && runs_other(Some(self.wanted)))
-                .then(|| "settings".to_owned())
-                .into_iter()
-                .collect(),
+            outdated: outdated.into_iter().flatten().collect(),
+            outdated_after_recreation: file("kelson.env", is_recreated_anew).into_iter().collect(),
+            restart_reasons: restart_reasons.into_iter().flatten().filter(|_| may_restart).collect(),
             fallback: match computer.former {
                 None => Fallback::None,
                 Some(_) if computer.running.is_some() && !runs_other(computer.installed) => {
@@ -508,6 +512,7 @@ impl Model {
         });
         let (is_leader, applied_index) =
             (leader.is_some_and(|(index, _)| index == machine), self.computers[machine].disk.as_ref()?.log);
-        Some(View { identity, is_leader, applied_index, members, ..View::default() })
+        let (version, build) = ("7.9.0".to_owned(), "release build".to_owned());
+        Some(View { identity, version, build, is_leader, applied_index, members, ..View::default() })
     }
 }

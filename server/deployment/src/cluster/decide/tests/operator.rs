@@ -4,6 +4,7 @@ use super::model::{BAD_VERSION, Disk, Fault, History, Model, url};
 use crate::cluster::decide::{decide, undo};
 use crate::cluster::desired::record::{Record, Restore};
 use crate::cluster::forecast::Forecast;
+use crate::cluster::plan;
 use crate::cluster::world::{
     Entry, Goal, Intent, LogPosition, Next, Recovery, Restarts, Role, RunState, Step, Suffrage, World,
 };
@@ -39,12 +40,16 @@ pub(super) enum Ending {
     Interrupted,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Operator {
     pub model: Model,
     /// The steps of the last run, and those that its plan has had.
     pub steps: Vec<Step>,
     pub planned: Vec<Step>,
+    /// What a dry run of the last command would have printed.
+    pub plan_text: String,
+    /// Whether `recover` gets `--from-copies`.
+    pub declares_copies: bool,
     /// Whether the next run ends between recording its survivor and forcing it.
     pub ends_before_force: bool,
     /// The file of an unfinished recovery.
@@ -57,24 +62,21 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) fn new(roles: &[Role]) -> Self {
-        Self {
-            model: Model::new(roles),
-            steps: Vec::new(),
-            planned: Vec::new(),
-            ends_before_force: false,
-            record: None,
-            is_recovering: false,
-            newest_live: 0,
-        }
+        Self { model: Model::new(roles), ..Self::default() }
     }
 
     pub(super) fn run(&mut self, command: &Command) -> Ending {
         self.run_with(command, |_| true)
     }
 
-    /// Deletes the record of a recovery that has switched, as a message advises once its cluster is lost too.
-    pub(super) fn forget_record(&mut self) {
-        self.record.take_if(|record| record.has_switched);
+    /// Runs `command`, and checks that it is refused with `words`.
+    #[track_caller]
+    pub(super) fn assert_refuses(&mut self, command: &Command, words: &str) {
+        let ending = self.run(command);
+        assert!(
+            matches!(&ending, Ending::Refused(cause) if cause.contains(words)),
+            "{command:?}: {ending:?}"
+        );
     }
 
     /// Runs `command`. `between` may change the model before each observation, and interrupts the run by
@@ -123,7 +125,7 @@ impl Operator {
                 }
                 Next::Wait(_) => {}
                 Next::Do(Step::Force(position)) if self.ends_before_force => {
-                    self.record_survivor(intents[position].0);
+                    self.record_survivor(position, &intents, &run_state);
                     self.ends_before_force = false;
                     return Ending::Interrupted;
                 }
@@ -245,15 +247,8 @@ impl Operator {
                     Some(record) if has_members(&record) && record.can_resume_restore(world) => record,
                     _ => {
                         self.model.next_id += 1;
-                        let restore = Restore {
-                            source: String::new(),
-                            snapshot: "/".into(),
-                            token: self.model.next_id.to_string(),
-                            revision: 1,
-                            members,
-                            skips_hash_check: false,
-                            awaits_passwords: false,
-                        };
+                        let token = self.model.next_id.to_string();
+                        let restore = Restore { snapshot: "/".into(), token, members, ..Restore::default() };
                         Record { restore: Some(restore), ..Record::default() }
                     }
                 }
@@ -263,6 +258,9 @@ impl Operator {
                 return check.map(|()| None).map_err(|cause| cause.to_string());
             }
         };
+        if self.declares_copies {
+            record.copies.extend(world.machines.iter().map(|machine| machine.name.clone()));
+        }
         record.note_former_data(world);
         Ok(Some(record))
     }
@@ -293,13 +291,9 @@ impl Operator {
             }),
             ..Goal::default()
         };
-        let survivor = record.as_ref().and_then(|record| record.survivor.as_ref());
-        let run_state = RunState {
-            survivor: world.machines.iter().position(|machine| Some(&machine.name) == survivor),
-            has_switched: record.as_ref().is_some_and(|record| record.has_switched),
-            ..RunState::default()
-        };
+        let run_state = record.as_ref().map(|record| record.run_state(&world)).unwrap_or_default();
         let forecast = Forecast::of(&world, &goal, &run_state);
+        self.plan_text = [plan::text(&world, &forecast), plan::leftovers(&forecast)].concat().join("\n");
         self.planned = forecast.steps.into_iter().map(|(step, _)| step).collect();
         if let Some(cause) = forecast.refusal {
             return Err(cause);
@@ -309,22 +303,20 @@ impl Operator {
         Ok((goal, run_state))
     }
 
-    fn record_survivor(&mut self, machine: usize) {
+    fn record_survivor(&mut self, position: usize, intents: &[(usize, Intent)], run_state: &RunState) {
+        let name = |position: &usize| format!("m{}", intents[*position].0);
         let record = self.record.as_mut().unwrap();
-        record.survivor = Some(format!("m{machine}"));
+        record.survivor = Some(name(&position));
+        record.copies = run_state.copies.iter().map(name).collect();
         record.has_changed_data = true;
     }
 
     fn take(&mut self, step: &Step, intents: &[(usize, Intent)], run_state: &mut RunState) {
-        let at = |position: usize| {
-            let (machine, _) = intents[position];
-            let fault = self.model.computers[machine].fault;
-            assert!(
-                ![Fault::Foreign, Fault::Off, Fault::NoLogin].contains(&fault),
-                "{step:?} on a machine that is {fault:?}"
-            );
-            machine
-        };
+        let at = |position: usize| intents[position].0;
+        assert!(
+            step.machine().is_none_or(|position| self.model.responds(at(position))),
+            "{step:?} is out of reach"
+        );
         let is_named = |machine| {
             intents
                 .iter()
@@ -332,18 +324,13 @@ impl Operator {
         };
         let is_recovering = self.is_recovering;
         match *step {
-            Step::Upload(position) => {
-                let machine = at(position);
-                self.model.computers[machine].has_binary = true;
-            }
+            Step::Upload(position) => self.model.computers[at(position)].has_binary = true,
             Step::Deliver(position) => self.deliver(at(position)),
             Step::Start(position) | Step::Reboot(position) => self.start(at(position)),
             Step::UpdateMember(_) => panic!("no machine of the model moves"),
             Step::Bootstrap(ref positions) => {
                 let machines: Vec<_> = positions.iter().map(|position| at(*position)).collect();
-                let is_asked = |(index, _): &(usize, Intent)| {
-                    ![Fault::Off, Fault::NoLogin].contains(&self.model.computers[*index].fault)
-                };
+                let is_asked = |(index, _): &(usize, Intent)| self.model.responds(*index);
                 assert!(
                     self.model.wanted.bootstraps && intents.iter().all(is_asked),
                     "a cluster is founded blindly"
@@ -354,10 +341,7 @@ impl Operator {
                 machines.into_iter().for_each(|machine| self.start(machine));
             }
             Step::RecordBootstrap => self.model.wanted.bootstraps = false,
-            Step::DropFallback(position) => {
-                let machine = at(position);
-                self.model.computers[machine].former = None;
-            }
+            Step::DropFallback(position) => self.model.computers[at(position)].former = None,
             Step::RollBack(position) => {
                 let machine = at(position);
                 self.model.computers[machine].installed = self.model.computers[machine].former.take();
@@ -405,19 +389,17 @@ impl Operator {
                 }
                 computer.fault = if computer.fault == Fault::Frozen { Fault::None } else { computer.fault };
                 if matches!(step, Step::SetAside(_)) {
-                    (computer.disk, computer.former) = (None, None);
+                    (computer.disk, computer.former, computer.fault) = (None, None, Fault::None);
                 }
             }
             Step::ReadLog(position) => {
-                run_state.log_ends.insert(
-                    position,
-                    LogPosition {
-                        term: 1,
-                        index: self.model.computers[at(position)].disk.as_ref().unwrap().log,
-                    },
-                );
+                let index = self.model.computers[at(position)].disk.as_ref().unwrap().log;
+                run_state.log_ends.insert(position, LogPosition { term: 1, index });
             }
-            Step::Force(position) => self.force(at(position), intents),
+            Step::Force(position) => {
+                self.force(at(position), intents);
+                self.record_survivor(position, intents, run_state);
+            }
             Step::Restore(position) => self.restore(at(position), intents),
             Step::Switch => {
                 self.record.as_mut().unwrap().has_switched = true;
@@ -432,7 +414,11 @@ impl Operator {
         let is_forcing =
             self.is_recovering && self.record.as_ref().is_some_and(|record| record.restore.is_none());
         if let Some((history, _)) = self.model.membership(machine).filter(|_| is_forcing) {
-            let is_counted = |index: usize| intents.contains(&(index, Intent::Join));
+            let is_counted = |index: usize| {
+                intents.contains(&(index, Intent::Join))
+                    && !self.model.is_old_copy(index)
+                    && !self.declares_copies
+            };
             assert!(
                 self.model.is_forced(history) || !self.model.is_majority(history, is_counted),
                 "a quorum with m{machine} could have been started"
@@ -510,7 +496,7 @@ impl Operator {
 
     fn force(&mut self, machine: usize, intents: &[(usize, Intent)]) {
         self.check_no_quorum_is_given_up(machine, intents);
-        self.record_survivor(machine);
+
         let model = &mut self.model;
         let is_counted = |index: usize| intents.contains(&(index, Intent::Join));
         let (history, entry) =
@@ -522,6 +508,7 @@ impl Operator {
                 .filter_map(|index| model.computers[index].disk.as_ref());
             assert!(disks.all(|disk| disk.log <= log), "another log is newer");
         }
+        let member_id = entry.id.clone();
         let members = vec![Entry { suffrage: Suffrage::Voter, ..entry }];
         model.histories.push(History {
             cluster_id: model.histories[history].cluster_id.clone(),
@@ -529,8 +516,7 @@ impl Operator {
             committed: log,
         });
         let (forced, computer) = (model.histories.len() - 1, &mut model.computers[machine]);
-        (computer.disk.as_mut().unwrap().history, computer.is_enabled) = (forced, true);
-        computer.disk.as_mut().unwrap().was_removed = false;
+        (computer.disk, computer.is_enabled) = (Some(Disk { log, ..Disk::new(forced, member_id) }), true);
         (computer.running, computer.role, computer.idle_ticks) =
             (computer.installed, computer.role.max(Role::Witness), 0);
         assert!(computer.running.is_some_and(|settings| settings.version != BAD_VERSION));
@@ -550,7 +536,7 @@ impl Operator {
         let mut members = self.model.histories[history].members.iter();
         let member_id = members.find(|entry| entry.peer_urls == [url(machine)]).unwrap().id.clone();
         let computer = &mut self.model.computers[machine];
-        (computer.disk, computer.former) =
-            (Some(Disk { history, member_id, log: 0, was_removed: false }), None);
+        (computer.disk, computer.former) = (Some(Disk::new(history, member_id)), None);
+        computer.fault = if computer.fault == Fault::Corrupt { Fault::None } else { computer.fault };
     }
 }

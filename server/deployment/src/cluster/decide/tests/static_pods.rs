@@ -1,8 +1,8 @@
 //! The commands on kubeadm's nodes, where each member has a kube-apiserver that uses only that member.
 
 use super::model::{ControlPlane, Model};
-use super::operator::{Command, Ending, Operator};
-use super::{APPLY, FINISHED, SHAPES, assert_converged, running, tasks};
+use super::operator::{Command, Operator};
+use super::{APPLY, SHAPES, repeat_after_each_interruption, running, tasks};
 use crate::cluster::world::Role::{self, Voter};
 use crate::cluster::world::Step;
 
@@ -30,23 +30,11 @@ fn an_interrupted_command_finishes_and_a_rollout_costs_one_api_server_at_a_time(
         if is_kubeadms || start.model.wanted.bootstraps {
             continue;
         }
-        let check = |model: &mut Model| {
+        let operator = repeat_after_each_interruption(&with_control_planes(start), &command, |model| {
             let is_rollout = command == APPLY && roles.len() > 2;
             assert!(!is_rollout || ready_api_servers(model) + 1 >= roles.len(), "two API servers are down");
-            true
-        };
-        for decisions in 0.. {
-            println!("{command:?} on {} nodes, interrupted after {decisions}", roles.len());
-            let (mut operator, mut left) = (with_control_planes(start.clone()), 0..decisions);
-            let ending = operator.run_with(&command, |model| check(model) && left.next().is_some());
-            if ending != Ending::Interrupted {
-                assert_eq!(ending, FINISHED);
-                assert_eq!(ready_api_servers(&operator.model), roles.len());
-                break;
-            }
-            assert_eq!(operator.run_with(&command, check), FINISHED);
-            assert_converged(&mut operator);
-        }
+        });
+        assert_eq!(ready_api_servers(&operator.model), roles.len());
     }
 }
 
@@ -56,10 +44,7 @@ fn a_rollout_ends_at_the_first_api_server_that_does_not_come_back() {
     for computer in &mut operator.model.computers {
         computer.control_plane.as_mut().unwrap().is_fragile = true;
     }
-    let Ending::Refused(cause) = operator.run(&Command::Set(2)) else {
-        panic!("the rollout has gone on: {:?}", operator.steps);
-    };
-    assert!(cause.contains("kube-apiserver on its node has not become ready"), "{cause}");
+    operator.assert_refuses(&Command::Set(2), "kube-apiserver on its node has not become ready");
     assert_eq!(operator.steps.iter().filter(|step| matches!(step, Step::Start(_))).count(), 1);
     assert_eq!(ready_api_servers(&operator.model), 2);
 }

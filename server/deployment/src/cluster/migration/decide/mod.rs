@@ -88,6 +88,7 @@ pub(crate) enum Outcome {
 }
 
 /// What a run knows beyond the machines' states. Nothing of it outlasts the run.
+#[derive(Default)]
 pub(crate) struct Memory {
     /// The server that is to run in the end.
     pub goal: Server,
@@ -131,25 +132,9 @@ impl Memory {
             was_ready_at_start: world.is_ready_to_migrate(is_unfinished),
             may_reject_etcd: goal == Server::Etcd && (may_turn || unfinished == Some(Server::Etcd)),
             was_kelson_healthy: world.other_than(&world.serving(Server::Kelson)).is_empty(),
-            ..Self::towards(goal, may_turn)
-        }
-    }
-
-    fn towards(goal: Server, may_turn: bool) -> Self {
-        Self {
             goal,
             may_turn,
-            may_reject_etcd: false,
-            was_kelson_healthy: false,
-            has_turned: false,
-            was_ready_at_start: false,
-            staying: None,
-            attempts: BTreeSet::new(),
-            failures: BTreeMap::new(),
-            logs: BTreeMap::new(),
-            has_export: false,
-            wrong_hashes: BTreeSet::new(),
-            write_refusals: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -159,9 +144,7 @@ impl Memory {
             Server::Etcd => Server::Kelson,
             Server::Kelson => Server::Etcd,
         };
-        let may_turn = false;
-        *self = Self::towards(goal, may_turn);
-        self.has_turned = true;
+        *self = Self { goal, has_turned: true, ..Self::default() };
     }
 
     /// Notes the `result` of `step` on `machine`.

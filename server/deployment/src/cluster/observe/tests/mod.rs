@@ -4,7 +4,7 @@ mod recreated;
 
 use std::time::Duration;
 
-use super::differences::{BinaryState, Differences};
+use super::differences::{BinaryState, Differences, set_flag};
 use super::health::{self, Health, RunningKey, Work};
 use super::progress::{Failure, Progress};
 use super::revocations::Revocations;
@@ -13,17 +13,18 @@ use super::{ownership, start, target, validity};
 use crate::cluster::desired::{self, Credentials, DesiredMember, Layout, Scope};
 use crate::cluster::preflight;
 use crate::cluster::remote::facts::{Facts, Listener};
-use crate::cluster::world::{Condition, Data, Entry, Identity, Suffrage, View};
+use crate::cluster::world::{Condition, Data, Difference, Entry, Identity, Suffrage, View};
 use crate::setup::certificate;
 use crate::setup::digest::sha256_hex;
 use crate::setup::directory::Directory;
+use crate::setup::testing::copy_of;
 use crate::setup::trust_log::Log;
 use crate::setup::{revocation, testing};
 
-/// Returns a new directory with the member `m1`.
-fn new_directory() -> tempfile::TempDir {
+/// Returns a new directory with the member `m1`, after the commands in `lines`.
+fn new_directory(lines: &[&str]) -> tempfile::TempDir {
     let scratch = tempfile::tempdir().unwrap();
-    testing::run(scratch.path(), "init m1=10.0.0.1");
+    ["init m1=10.0.0.1"].iter().chain(lines).for_each(|line| testing::run(scratch.path(), line));
     scratch
 }
 
@@ -32,9 +33,14 @@ fn read_member(root: &std::path::Path) -> anyhow::Result<DesiredMember> {
     Ok(Layout::read(&directory, Layout::locations(&directory)?)?.members.remove(0))
 }
 
+/// Returns the member in the directory `root`.
+fn member_in(root: &tempfile::TempDir) -> DesiredMember {
+    read_member(root.path()).unwrap()
+}
+
 /// Returns the member of a new directory.
 fn member() -> DesiredMember {
-    read_member(new_directory().path()).unwrap()
+    member_with("")
 }
 
 /// Returns the facts of a machine on which `member` runs as it is.
@@ -93,13 +99,16 @@ fn only_what_a_running_member_cannot_pick_up_is_a_reason_to_restart() {
         .extend(["INVOCATION_ID", "AWS_PROFILE"].map(|name| (name.to_owned(), "1".to_owned())));
     set(&mut member, "ETCD_INITIAL_CLUSTER_STATE", "existing");
     member.files.insert("server.crt".to_owned(), b"renewed".into());
-    assert_eq!(differences(&member, &facts).outdated(), ["server.crt"]);
+    assert_eq!(
+        Difference::list(&differences(&member, &facts).outdated()),
+        "server.crt, ETCD_INITIAL_CLUSTER_STATE new -> existing"
+    );
     assert!(differences(&member, &facts).restart_reasons().is_empty());
 
     member.files.insert("jwt.key".to_owned(), b"new".into());
     member.variables.remove("ETCD_COMPACT_NEAR_QUOTA");
     let reasons = differences(&member, &facts).restart_reasons();
-    assert_eq!(reasons, ["ETCD_COMPACT_NEAR_QUOTA true -> (unset)", "jwt.key"]);
+    assert_eq!(Difference::list(&reasons), "ETCD_COMPACT_NEAR_QUOTA true -> (unset), jwt.key");
     assert!(differences(&member, &facts).delivery().marks_stale);
 }
 
@@ -114,10 +123,8 @@ fn no_secret_is_shown() {
     }
     set(&mut member, "AWS_ENDPOINT_URL", "https://user:secret@host");
     let reasons = differences(&member, &facts).restart_reasons();
-    assert!(
-        reasons.len() == 5 && reasons.iter().all(|reason| reason.ends_with("(unset) -> (hidden)")),
-        "{reasons:?}"
-    );
+    assert_eq!(Difference::list(&reasons).matches("(unset) -> (hidden)").count(), 5, "{reasons:?}");
+    assert_eq!(set_flag("AWS_SECRET_ACCESS_KEY", "secret"), "--set AWS_SECRET_ACCESS_KEY=VALUE");
 }
 
 #[test]
@@ -177,7 +184,7 @@ fn a_member_fails_by_its_exit_or_by_missing_progress_and_never_by_the_length_of_
 
 #[test]
 fn a_file_of_tls_that_a_member_could_not_load_is_refused() {
-    let scratch = new_directory();
+    let scratch = new_directory(&[]);
     let other_key = std::fs::read(scratch.path().join("root.key")).unwrap();
     for name in ["peer.key", "server.key", "peer.crt", "server.crt", "peer-ca.crt", "client-ca.crt"] {
         let path = scratch.path().join("m1").join(name);
@@ -192,8 +199,8 @@ fn a_file_of_tls_that_a_member_could_not_load_is_refused() {
 
 #[test]
 fn a_listed_peer_is_unknown_unless_the_directory_has_had_it() {
-    let scratch = new_directory();
-    let (own, stranger) = (read_member(scratch.path()).unwrap(), member());
+    let scratch = new_directory(&[]);
+    let (own, stranger) = (member_in(&scratch), member());
     let mut facts = running(&own);
     let list = "m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380";
     facts.settings.as_mut().unwrap().insert("ETCD_INITIAL_CLUSTER".to_owned(), list.to_owned());
@@ -221,24 +228,9 @@ fn a_log_line_shows_its_error_once() {
     }
 }
 
-/// Returns a copy of the directory `root`.
-fn copy_of(root: &std::path::Path) -> tempfile::TempDir {
-    let copy = tempfile::tempdir().unwrap();
-    let status = std::process::Command::new("cp").arg("-R").arg(root.join(".")).arg(copy.path()).status();
-    assert!(status.unwrap().success());
-    copy
-}
-
 fn undone_change(wanted: &DesiredMember, facts: &Facts, scope: Scope) -> Option<String> {
-    Comparison {
-        allows_revert: false,
-        wanted,
-        facts,
-        members: &[wanted],
-        serving_views: &[],
-        own_serial: None,
-    }
-    .undone_change(scope)
+    Comparison { wanted, facts, members: &[wanted], serving_views: &[], own_serial: None }
+        .undone_change(scope)
 }
 
 #[test]
@@ -253,11 +245,10 @@ fn an_older_copy_is_refused_only_where_it_would_undo_a_change() {
         ("member m2=10.0.0.2", "the member m2", &[Scope::Everything, Scope::Members, Scope::Address]),
         ("client other", "", &[]),
     ] {
-        let current = new_directory();
-        testing::run(current.path(), "client app");
-        let older = read_member(current.path()).unwrap();
+        let current = new_directory(&["client app"]);
+        let older = member_in(&current);
         testing::run(current.path(), change);
-        let newer = read_member(current.path()).unwrap();
+        let newer = member_in(&current);
         use Scope::{Address, Binary, Certificates, DataKey, Everything, Members, Nothing};
         for scope in [Everything, Nothing, Binary, Members, Address, DataKey, Certificates] {
             let finding = undone_change(&older, &running(&newer), scope);
@@ -280,16 +271,9 @@ fn an_addition_that_the_cluster_has_refused_outdates_no_copy() {
     let mut facts = running(&wanted);
     facts.trust_log = Log::parse(format!("member r at {URL} #1\n").as_bytes());
     for (listed_url, is_outdated) in [(URL, true), ("https://10.0.0.1:2380", false)] {
-        let entry = Entry {
-            id: "1".to_owned(),
-            name: String::new(),
-            peer_urls: vec![listed_url.to_owned()],
-            suffrage: Suffrage::Learner,
-            is_connected: false,
-        };
+        let entry = Entry { suffrage: Suffrage::Learner, ..Entry::voter("", listed_url) };
         let view = View { members: vec![entry], ..View::default() };
         let comparison = Comparison {
-            allows_revert: false,
             wanted: &wanted,
             facts: &facts,
             members: &[&wanted],
@@ -301,56 +285,16 @@ fn an_addition_that_the_cluster_has_refused_outdates_no_copy() {
 }
 
 #[test]
-fn lost_credentials_come_only_from_a_copy_that_has_the_newest() {
-    let scratch = new_directory();
-    let settings = scratch.path().join("m1/kelson.env");
-    let text = std::fs::read_to_string(&settings).unwrap();
-    std::fs::write(settings, text + "GOOGLE_APPLICATION_CREDENTIALS=/etc/kelson/google.json\n").unwrap();
-    std::fs::write(scratch.path().join("m1/google.json"), "{}").unwrap();
-    let wanted = read_member(scratch.path()).unwrap();
-    let mut facts = running(&wanted);
-    facts.digests.remove("google.json");
-    for (log, is_delivered) in [("", true), ("replaced google.json #1\n", false)] {
-        facts.trust_log = Log::parse(log.as_bytes());
-        let target = target::of(&wanted, &facts, Scope::Nothing, &[], &Default::default()).unwrap();
-        assert_eq!(target.files.contains_key("google.json"), is_delivered);
-    }
-}
-
-#[test]
-fn a_setting_is_protected_by_its_line_unless_the_copy_agrees_or_sets_it_too() {
-    let copy = member();
-    let mut facts = running(&copy);
-    facts.settings.as_mut().unwrap().insert("ETCD_LOG_LEVEL".to_owned(), "warn".to_owned());
-    // An edit by hand is not logged, so a checkout without it takes it back.
-    assert_eq!(undone_change(&copy, &facts, Scope::Everything), None);
-    facts.trust_log = Log::parse(b"set ETCD_LOG_LEVEL #1\n");
-    assert!(undone_change(&copy, &facts, Scope::Everything).unwrap().contains("ETCD_LOG_LEVEL"));
-    let (mut agreeing, mut setting) = (copy.clone(), copy);
-    set(&mut agreeing, "ETCD_LOG_LEVEL", "warn");
-    setting.files.insert("trust.log".to_owned(), b"set ETCD_LOG_LEVEL #2\n".into());
-    for member in [&agreeing, &setting] {
-        assert_eq!(undone_change(member, &facts, Scope::Everything), None);
-    }
-    let delivery = differences(&setting, &facts).delivery();
-    assert_eq!(
-        delivery.files,
-        [("trust.log".to_owned(), b"set ETCD_LOG_LEVEL #1\nset ETCD_LOG_LEVEL #2\n".to_vec())]
-    );
-}
-
-#[test]
 fn a_revocation_that_misses_a_renewed_certificate_is_refused() {
-    let current = new_directory();
-    testing::run(current.path(), "client app");
+    let current = new_directory(&["client app"]);
     let copy = copy_of(current.path());
-    let before_renewal = running(&read_member(current.path()).unwrap());
+    let before_renewal = running(&member_in(&current));
     testing::run(current.path(), "renew");
-    let mut facts = running(&read_member(current.path()).unwrap());
+    let mut facts = running(&member_in(&current));
     // Only the record of serial numbers is to show the renewal, as after one by release 0.8.0.
     facts.trust_log = Log::default();
     testing::run(copy.path(), "revoke app");
-    let revoking = read_member(copy.path()).unwrap();
+    let revoking = member_in(&copy);
     assert!(undone_change(&revoking, &facts, Scope::Everything).unwrap().contains("NOT revoked"));
     assert_eq!(undone_change(&revoking, &before_renewal, Scope::Everything), None);
     // A command that does not name the list must not deploy it and then announce a lockout.
@@ -378,24 +322,22 @@ fn the_log_of_an_earlier_cluster_is_emptied() {
 
 #[test]
 fn a_command_delivers_and_restarts_only_for_what_it_names() {
-    let scratch = new_directory();
-    let mut facts = running(&read_member(scratch.path()).unwrap());
+    let scratch = new_directory(&[]);
+    let mut facts = running(&member_in(&scratch));
     facts.settings_file.extend(b"ETCD_WAL_DIR=/srv/wal\n");
     facts.settings.as_mut().unwrap().insert("ETCD_WAL_DIR".to_owned(), "/srv/wal".to_owned());
     facts.runs_other_binary = true;
     facts.digests.remove("peer-ca.crt");
     testing::run(scratch.path(), "renew");
     testing::run(scratch.path(), "member m2=10.0.0.2");
-    let target =
-        target::of(&read_member(scratch.path()).unwrap(), &facts, Scope::Members, &[], &Default::default())
-            .unwrap();
+    let target = target::of(&member_in(&scratch), &facts, Scope::Members, &[], &Default::default()).unwrap();
     assert_eq!(target.wal_dir, "/srv/wal");
     let differences = Differences { scope: Scope::Members, ..differences(&target, &facts) };
     let delivery = differences.delivery();
     let paths: Vec<_> = delivery.files.iter().map(|(path, _)| path.as_str()).collect();
     assert_eq!(paths, ["kelson.env", "peer-ca.crt", "trust.log"]);
     assert!(!String::from_utf8_lossy(&delivery.files[2].1).contains("renewed"));
-    assert_eq!(differences.restart_reasons(), [""; 0]);
+    assert_eq!(differences.restart_reasons(), []);
 }
 
 #[test]
@@ -436,12 +378,12 @@ fn append(root: &tempfile::TempDir, path: &str, text: &str) {
 
 /// Gives `ours` the log lines of `theirs`, as a git merge that keeps all of its own other files does.
 fn merge_logs(ours: &tempfile::TempDir, theirs: &tempfile::TempDir) {
-    let [own_log, their_log] = [ours, theirs].map(|root| read_member(root.path()).unwrap().log());
+    let [own_log, their_log] = [ours, theirs].map(|root| member_in(root).log());
     append(ours, "m1/trust.log", &their_log.without(&own_log).text());
 }
 
 fn lost_changes(root: &tempfile::TempDir) -> Vec<String> {
-    let contradictions = read_member(root.path()).unwrap().contradictions;
+    let contradictions = member_in(root).contradictions;
     contradictions.into_iter().map(|contradiction| contradiction.lost_change).collect()
 }
 
@@ -451,16 +393,14 @@ fn a_change_that_a_merge_has_lost_is_found_and_regenerated() {
         ("revoke one", "revoke other", "the revocation of other"),
         ("renew", "renew --tls-san=lb.example.com", "the server name lb.example.com"),
     ] {
-        let ours = new_directory();
-        testing::run(ours.path(), "client one");
-        testing::run(ours.path(), "client other");
+        let ours = new_directory(&["client one", "client other"]);
         let theirs = copy_of(ours.path());
         testing::run(ours.path(), our_change);
         testing::run(theirs.path(), their_change);
         assert_eq!([lost_changes(&ours), lost_changes(&theirs)].concat(), [""; 0]);
         merge_logs(&ours, &theirs);
         assert_eq!(lost_changes(&ours), [lost_change]);
-        let refusal = read_member(ours.path()).unwrap().contradictions[0].refusal("m1", "DIR");
+        let refusal = member_in(&ours).contradictions[0].refusal("m1", "DIR");
         assert!(refusal.contains("'kelson certs renew DIR'"), "{refusal}");
         testing::run(ours.path(), "renew");
         assert_eq!(lost_changes(&ours), [""; 0]);
@@ -481,7 +421,7 @@ fn only_the_lines_that_still_apply_to_a_member_can_be_contradicted() {
         // The renewal was repeated after the workstation's clock was corrected.
         (renewal(400) + &renewal(365), 0),
     ] {
-        let scratch = new_directory();
+        let scratch = new_directory(&[]);
         append(&scratch, "m1/trust.log", &log);
         assert_eq!(lost_changes(&scratch).len(), count, "{log}");
     }
@@ -489,52 +429,42 @@ fn only_the_lines_that_still_apply_to_a_member_can_be_contradicted() {
 
 #[test]
 fn every_scope_deploys_new_revocations_without_a_restart_and_drops_none() {
-    let current = new_directory();
-    testing::run(current.path(), "client one");
-    testing::run(current.path(), "client other");
-    let (colleagues, before) = (copy_of(current.path()), running(&read_member(current.path()).unwrap()));
+    let current = new_directory(&["client one", "client other"]);
+    let (colleagues, before) = (copy_of(current.path()), running(&member_in(&current)));
     testing::run(current.path(), "revoke one");
     testing::run(colleagues.path(), "revoke other");
     let delivered_paths = |facts: &Facts| {
-        let target = target::of(
-            &read_member(current.path()).unwrap(),
-            facts,
-            Scope::Nothing,
-            &[],
-            &Default::default(),
-        )
-        .unwrap();
+        let target =
+            target::of(&member_in(&current), facts, Scope::Nothing, &[], &Default::default()).unwrap();
         let differences = Differences { scope: Scope::Nothing, ..differences(&target, facts) };
-        assert_eq!(differences.restart_reasons(), [""; 0]);
-        differences.outdated()
+        assert_eq!(differences.restart_reasons(), []);
+        Difference::list(&differences.outdated())
     };
-    assert_eq!(delivered_paths(&before), ["client-ca.crl", "trust.log"]);
-    let with_other_list = running(&read_member(colleagues.path()).unwrap());
-    assert_eq!(delivered_paths(&with_other_list), [""; 0]);
+    assert_eq!(delivered_paths(&before), "client-ca.crl, trust.log");
+    let with_other_list = running(&member_in(&colleagues));
+    assert_eq!(delivered_paths(&with_other_list), "");
     merge_logs(&current, &colleagues);
-    assert_eq!(delivered_paths(&with_other_list), [""; 0]);
+    assert_eq!(delivered_paths(&with_other_list), "");
 }
 
 #[test]
 fn a_revocation_restarts_no_member() {
-    let scratch = new_directory();
-    testing::run(scratch.path(), "client app");
-    let facts = running(&read_member(scratch.path()).unwrap());
+    let scratch = new_directory(&["client app"]);
+    let facts = running(&member_in(&scratch));
     testing::run(scratch.path(), "revoke app");
-    let member = read_member(scratch.path()).unwrap();
+    let member = member_in(&scratch);
     let differences = differences(&member, &facts);
-    assert!(differences.outdated().iter().any(|path| path == revocation::FILE));
-    assert_eq!(differences.restart_reasons(), [""; 0]);
+    assert!(differences.outdated().contains(&Difference::File(revocation::FILE.to_owned())));
+    assert_eq!(differences.restart_reasons(), []);
     assert!(!differences.delivery().marks_stale);
 }
 
 #[test]
 fn a_member_accepts_a_revoked_client_until_it_reads_a_list_with_that_client() {
-    let scratch = new_directory();
-    testing::run(scratch.path(), "client app");
-    let older = read_member(scratch.path()).unwrap();
+    let scratch = new_directory(&["client app"]);
+    let older = member_in(&scratch);
     testing::run(scratch.path(), "revoke app");
-    let newer = read_member(scratch.path()).unwrap();
+    let newer = member_in(&scratch);
     let accepts = |wanted: &DesiredMember, facts: &Facts| {
         let revocations =
             Revocations { in_directory: wanted.log().revocations(), on_machines: newer.log().revocations() };
@@ -547,32 +477,6 @@ fn a_member_accepts_a_revoked_client_until_it_reads_a_list_with_that_client() {
     assert!(!accepts(&newer, &facts));
     facts.environment.as_mut().unwrap().remove("ETCD_CLIENT_CRL_FILE");
     assert!(accepts(&newer, &facts));
-}
-
-#[test]
-fn a_reverted_setting_gives_the_flag_that_reverts_it_without_a_secret() {
-    let mut wanted = member();
-    let mut facts = running(&wanted);
-    let settings = facts.settings.as_mut().unwrap();
-    settings.insert("ETCD_LOG_LEVEL".to_owned(), "debug".to_owned());
-    set(&mut wanted, "ETCD_AUTO_COMPACTION_RETENTION", "2h");
-    set(&mut wanted, "AWS_SECRET_ACCESS_KEY", "secret");
-    facts.trust_log = Log::parse(
-        b"set ETCD_LOG_LEVEL #1\nset ETCD_AUTO_COMPACTION_RETENTION #2\nset AWS_SECRET_ACCESS_KEY #3\nset ETCD_NAME #4\n",
-    );
-    let comparison = Comparison {
-        allows_revert: false,
-        wanted: &wanted,
-        facts: &facts,
-        members: &[&wanted],
-        serving_views: &[],
-        own_serial: None,
-    };
-    assert_eq!(
-        comparison.reverting_flags(Scope::Everything).join(" "),
-        "--set ETCD_LOG_LEVEL= --set ETCD_AUTO_COMPACTION_RETENTION=2h --set AWS_SECRET_ACCESS_KEY=VALUE"
-    );
-    assert_eq!(comparison.reverting_flags(Scope::Nothing), [""; 0]);
 }
 
 /// Returns a self-signed certificate that is valid for a year, beginning `days` from now.
@@ -614,9 +518,9 @@ fn a_certificate_is_judged_by_the_clock_of_its_machine() {
 
 /// Returns the member of a new directory, with the further settings `text`.
 fn member_with(text: &str) -> DesiredMember {
-    let scratch = new_directory();
+    let scratch = new_directory(&[]);
     append(&scratch, "m1/kelson.env", text);
-    read_member(scratch.path()).unwrap()
+    member_in(&scratch)
 }
 
 #[test]
@@ -648,7 +552,7 @@ fn a_member_with_the_default_peer_url_is_dialed_at_its_machine_and_gets_no_peer(
 
 #[test]
 fn a_missing_file_of_the_workstation_is_named() {
-    let scratch = new_directory();
+    let scratch = new_directory(&[]);
     let credentials = || {
         let directory = Directory::open(scratch.path())?;
         let layout = Layout::read(&directory, Layout::locations(&directory)?)?;

@@ -98,19 +98,21 @@ fn run(model: &mut Model, goal: Server, fault: Option<(usize, Fault)>) -> (End, 
     }
 }
 
-/// Runs the command towards `goal` as an operator does. `adopt` begins again if it has first returned to
-/// etcd.
+/// Runs the command towards `goal` as an operator does, and lets time pass. `adopt` begins again if it has
+/// first returned to etcd.
 fn complete(model: &mut Model, goal: Server) -> End {
     let is_resumed = !model.observe(&[], false).is_ready_to_migrate(model.record.is_some());
-    match run(model, goal, None).0 {
+    let end = match run(model, goal, None).0 {
         End::Done(Server::Etcd, 0) if goal == Server::Kelson && is_resumed => run(model, goal, None).0,
         end => end,
-    }
+    };
+    settle(model);
+    end
 }
 
 fn settle(model: &mut Model) {
     (0..PATIENCE).for_each(|_| model.pass_time());
-    model.check_writes();
+    model.write();
 }
 
 /// Returns a cluster that the other server than `goal` serves.
@@ -119,9 +121,18 @@ fn cluster_before(goal: Server, (voters, learners): (usize, usize), seed: u64) -
     settle(&mut model);
     if goal == Server::Etcd {
         assert_eq!(complete(&mut model, Server::Kelson), End::Done(Server::Kelson, 0));
-        settle(&mut model);
     }
     model
+}
+
+/// Returns each shape of cluster before each command, with that command's goal and the name of the case.
+fn clusters() -> impl Iterator<Item = (Model, Server, String)> {
+    let seeded = SHAPES.into_iter().flat_map(|shape| (0..SEEDS).map(move |seed| (shape, seed)));
+    seeded.flat_map(|(shape, seed)| {
+        [Server::Kelson, Server::Etcd].map(|goal| {
+            (cluster_before(goal, shape, seed), goal, format!("{shape:?}, seed {seed}, towards {goal:?}"))
+        })
+    })
 }
 
 /// Calls `check` with each cluster after each of `faults` in each step of each command. `spoil` changes the
@@ -129,26 +140,18 @@ fn cluster_before(goal: Server, (voters, learners): (usize, usize), seed: u64) -
 fn after_each_fault(
     spoil: impl Fn(&mut Model),
     faults: impl Fn(usize) -> Vec<Fault>,
-    check: impl Fn(Model, Fault, &str),
+    check: impl Fn(Model, &str),
 ) {
-    for (shape, seed) in SHAPES.into_iter().flat_map(|shape| (0..SEEDS).map(move |seed| (shape, seed))) {
-        for goal in [Server::Kelson, Server::Etcd] {
-            let mut before = cluster_before(goal, shape, seed);
-            spoil(&mut before);
-            let (_, decisions) = run(&mut before.clone(), goal, None);
-            for (number, fault) in (0..decisions)
-                .flat_map(|number| faults(before.hosts.len()).into_iter().map(move |fault| (number, fault)))
-            {
+    for (mut before, goal, case) in clusters() {
+        spoil(&mut before);
+        for number in 0..run(&mut before.clone(), goal, None).1 {
+            for fault in faults(before.hosts.len()) {
                 let mut model = before.clone();
                 run(&mut model, goal, Some((number, fault)));
                 if model.random_below(2) == 0 {
                     settle(&mut model);
                 }
-                check(
-                    model,
-                    fault,
-                    &format!("{shape:?}, seed {seed}, towards {goal:?}, {fault:?} in decision {number}"),
-                );
+                check(model, &format!("{case}, {fault:?} in decision {number}"));
             }
         }
     }
@@ -175,7 +178,6 @@ fn either_command_ends_the_outage(model: &Model, case: &str) {
             }
         }
         complete(&mut model, goal);
-        settle(&mut model);
         assert!(model.server().is_some(), "{case}, then towards {goal:?}: {:#?}", model.hosts);
     }
 }
@@ -186,7 +188,6 @@ fn a_round_trip_migrates_every_member() {
         let mut model = cluster_before(Server::Etcd, shape, seed);
         for goal in [Server::Etcd, Server::Kelson, Server::Etcd] {
             assert_eq!(complete(&mut model, goal), End::Done(goal, 0));
-            settle(&mut model);
         }
     }
 }
@@ -196,7 +197,7 @@ fn after_an_interruption_the_way_back_takes_every_member() {
     after_each_fault(
         |_| {},
         interruptions,
-        |mut model, _, case| {
+        |mut model, case| {
             either_command_ends_the_outage(&model, case);
             let is_adopted_everywhere = model.observe(&[], false).machines.iter().all(|machine| {
                 machine.state.as_ref().is_ok_and(|state| {
@@ -204,7 +205,6 @@ fn after_an_interruption_the_way_back_takes_every_member() {
                 })
             });
             let end = complete(&mut model, Server::Etcd);
-            settle(&mut model);
             assert!(
                 matches!(end, End::Done(Server::Etcd, others) if others == 0 || !is_adopted_everywhere),
                 "{case}: {end:?}"
@@ -218,7 +218,7 @@ fn a_run_that_loses_a_minority_leaves_a_cluster_that_serves() {
     after_each_fault(
         |_| {},
         losses,
-        |mut model, _, case| {
+        |mut model, case| {
             either_command_ends_the_outage(&model, case);
             settle(&mut model);
             assert!(model.hosts.len() == 1 || model.server().is_some(), "{case}: {:#?}", model.hosts);
@@ -241,18 +241,10 @@ const SPOILERS: [fn(&mut Model); 5] = [
 #[test]
 fn a_server_or_a_conversion_that_fails_leaves_a_cluster_that_serves() {
     for (spoiler, spoil) in SPOILERS.into_iter().enumerate() {
-        for (shape, seed) in SHAPES.into_iter().flat_map(|shape| (0..SEEDS).map(move |seed| (shape, seed))) {
-            for goal in [Server::Kelson, Server::Etcd] {
-                let mut model = cluster_before(goal, shape, seed);
-                spoil(&mut model);
-                complete(&mut model, goal);
-                settle(&mut model);
-                assert!(
-                    model.server().is_some(),
-                    "spoiler {spoiler}, {shape:?}, seed {seed}, towards {goal:?}: {:#?}",
-                    model.hosts
-                );
-            }
+        for (mut model, goal, case) in clusters() {
+            spoil(&mut model);
+            complete(&mut model, goal);
+            assert!(model.server().is_some(), "spoiler {spoiler}, {case}: {:#?}", model.hosts);
         }
     }
 }
@@ -268,7 +260,7 @@ fn a_fault_during_the_undo_loses_nothing() {
             ]
             .concat()
         };
-        after_each_fault(spoil, faults, |model, _, case| either_command_ends_the_outage(&model, case));
+        after_each_fault(spoil, faults, |model, case| either_command_ends_the_outage(&model, case));
     }
 }
 
@@ -295,7 +287,6 @@ fn an_etcd_with_other_data_or_without_space_leads_back_to_kelson_even_after_an_i
                 run(&mut model, Server::Etcd, Some((number, Fault::Interruption)));
                 either_command_ends_the_outage(&model, &case);
                 let end = complete(&mut model, Server::Etcd);
-                settle(&mut model);
                 assert_ne!(end, End::Done(Server::Etcd, 0), "{case}");
                 assert!(!model.hosts.iter().any(model::Host::runs_empty_etcd), "{case}");
             }
@@ -308,11 +299,9 @@ fn one_etcd_that_exits_leads_back_to_kelson_unless_kelson_was_unhealthy() {
     let mut model = cluster_before(Server::Etcd, (3, 0), 0);
     model.hosts[0].broken = Some(Server::Etcd);
     assert_eq!(complete(&mut model, Server::Etcd), End::Done(Server::Kelson, 0));
-    settle(&mut model);
     model.hosts[1].broken = Some(Server::Kelson);
     model.hosts[1].boot();
     assert_eq!(complete(&mut model, Server::Etcd), End::Done(Server::Etcd, 1));
-    settle(&mut model);
 }
 
 #[test]

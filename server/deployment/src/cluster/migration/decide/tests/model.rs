@@ -20,7 +20,7 @@ fn position(entries: &Entries) -> (u64, u64) {
 }
 
 /// The files of a member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Files {
     format: Server,
     cluster: u64,
@@ -30,7 +30,7 @@ struct Files {
 }
 
 /// One machine.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Host {
     pub is_on: bool,
     /// The server that exits at each start.
@@ -160,17 +160,10 @@ impl Model {
     pub(super) fn new(voters: usize, learners: usize, seed: u64) -> Self {
         let host = |index| Host {
             is_on: true,
-            broken: None,
-            refuses_conversion: false,
-            has_wrong_hash: false,
-            starts_empty_etcd: false,
-            exceeds_etcds_quota: false,
             is_voter: index < voters,
-            is_prepared: false,
-            is_etcd_blocked: false,
-            is_kelson_enabled: false,
             running: Some(Server::Etcd),
-            files: Files { format: Server::Etcd, cluster: 1, entries: Vec::new(), kept: None },
+            files: Files { cluster: 1, ..Files::default() },
+            ..Host::default()
         };
         Self {
             hosts: (0..voters + learners).map(host).collect(),
@@ -253,8 +246,9 @@ impl Model {
         }
     }
 
-    /// Appends an entry, and replicates it to some members.
-    fn write(&mut self) {
+    /// Checks that the cluster which serves has every acknowledged write, appends an entry, and replicates it
+    /// to some members.
+    pub(super) fn write(&mut self) {
         let members = self.serving();
         let voters = members.iter().copied().filter(|index| self.hosts[*index].is_voter);
         let Some(leader) = voters.max_by_key(|index| position(&self.hosts[*index].files.entries)) else {
@@ -278,11 +272,6 @@ impl Model {
         if self.is_quorum(&receivers) {
             self.acknowledged.push(self.entry_count);
         }
-    }
-
-    /// Checks that the cluster which serves has every acknowledged write.
-    pub(super) fn check_writes(&mut self) {
-        self.write();
     }
 
     /// Returns what a run sees. It can no longer ask the machines in `lost`.
