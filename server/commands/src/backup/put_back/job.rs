@@ -144,7 +144,9 @@ impl Job {
     fn check(&self, plan: &mut Plan<'_>, cluster: &mut Cluster) -> Result<(), CommandError> {
         let Self { origin, root, selection, .. } = self;
         let Plan { values, steps, ref mut findings, .. } = *plan;
-        if self.should_write && steps.iter().filter(|step| step.changes() && root.contains(&step.key)).count() > 1 {
+        if self.should_write
+            && steps.iter().filter(|step| step.changes() && root.contains(&step.key)).count() > 1
+        {
             findings.warnings.push(
                 "stop kube-controller-manager and all operators first, or they can delete or duplicate objects while only \
                  some are back; kube-apiserver keeps running. In the directory of a kubeadm cluster, this command stops the \
