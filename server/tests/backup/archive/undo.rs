@@ -338,12 +338,14 @@ async fn no_lock_comes_back_and_half_of_a_transaction_is_named() {
         ("/resigned/ab", "a candidate"),
         ("/wiped/ab", ""),
         ("/wiped/web", "10.0.0.1"),
+        ("/wiped/service/ab", "10.0.0.3"),
         ("/single", "10.0.0.2"),
         ("/registry/events/shop/e", ""),
     ];
     for (key, value) in leased {
         data.put(key, value.as_bytes(), 0xab).await;
     }
+    client.run(vec![Request::RequestPut(put_leased("/wiped/leader/ab", "a candidate", 0xab))]).await.unwrap();
     let first = client.delete("/released/ab").await;
     client.run(vec![Request::RequestDeleteRange(delete("/resigned/ab"))]).await.unwrap();
     for prefix in ["/wiped/", "/single", "/registry/"] {
@@ -360,14 +362,14 @@ async fn no_lock_comes_back_and_half_of_a_transaction_is_named() {
     assert!(undo("--prefix /wiped/w").unwrap().contains("would create 1 keys"));
     assert!(undo("--prefix /registry/ --apply").unwrap().contains("\tKubernetes keeps it only for a while"));
     for (flags, left) in
-        [("--prefix /wiped/", 1), ("--prefix /single", 1), ("--exact /released/ab --exact /resigned/ab", 2)]
+        [("--prefix /wiped/", 2), ("--prefix /single", 1), ("--exact /released/ab --exact /resigned/ab", 2)]
     {
         let error = undo(&format!("{flags} --apply")).unwrap_err();
         assert!(error.contains(&format!("were left as they are: {left};")), "{flags}: {error}");
     }
     undo("--exact /single --apply").unwrap();
     for (key, _) in leased {
-        let expected = ["/wiped/web", "/single"].contains(&key).then_some(0xab);
+        let expected = ["/wiped/web", "/wiped/service/ab", "/single"].contains(&key).then_some(0xab);
         assert_eq!(client.get(key).await.map(|kv| kv.lease), expected, "{key}");
     }
 

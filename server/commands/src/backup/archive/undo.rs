@@ -18,7 +18,7 @@ use kelson_storage::key_value::KeyValue;
 
 use super::source::{OwnArchive, Period, Source};
 use crate::backup::authors::Authors;
-use crate::backup::put_back::undo::{Commit, NamespaceHistory, Rewind, Tally, Undo, UndoFlags};
+use crate::backup::put_back::undo::{Commit, NamespaceHistory, Requests, Rewind, Tally, Undo, UndoFlags};
 use crate::backup::put_back::{Cluster, Origin, Position};
 use crate::common::blocking::Blocking;
 use crate::common::cluster_directory::Pause;
@@ -342,12 +342,8 @@ fn borrowed(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
     KeyValue { key, value, create_revision, mod_revision, version, lease }
 }
 
-/// Returns the authors of those of `revisions` that the timeline `id` has.
-fn authors_at(
-    source: &mut Source,
-    id: u64,
-    revisions: &BTreeSet<u64>,
-) -> Result<HashMap<u64, String>, CommandError> {
+/// Returns the requests of those of `revisions` that the timeline `id` has.
+fn authors_at(source: &mut Source, id: u64, revisions: &BTreeSet<u64>) -> Result<Requests, CommandError> {
     let start =
         source.timelines().find_map(|listing| listing.links.first()).map(|link| link.span.from.revision);
     if source.is_partial && revisions.first().copied() <= start {
@@ -362,7 +358,11 @@ fn authors_at(
     let links = source.timelines().filter(|listing| listing.id == id).flat_map(|listing| &listing.links);
     let mut authors = HashMap::new();
     read(source, links.filter(has_one), &mut progress::ignore, |record, _| {
-        authors.extend(revisions.contains(&record.revision).then(|| (record.revision, record.user.clone())));
+        authors.extend(
+            revisions
+                .contains(&record.revision)
+                .then(|| (record.revision, (record.user.clone(), record.cause()))),
+        );
     })?;
     Ok(authors)
 }

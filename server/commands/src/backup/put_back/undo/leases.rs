@@ -8,6 +8,8 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 
+use kelson_storage::archive::Cause;
+
 use super::super::cluster::{Cluster, Record};
 use super::super::job::Job;
 use super::super::plan::Step;
@@ -15,8 +17,11 @@ use super::super::selection::Selection;
 use super::tally::{Culprit, Tally, Touched};
 use crate::common::output::CommandError;
 
-/// Returns the authors of those revisions that a history still has.
-pub(crate) type AuthorsAt<'a> = dyn FnMut(&BTreeSet<u64>) -> Result<HashMap<u64, String>, CommandError> + 'a;
+/// The author and the kind of some requests, by their revisions.
+pub(crate) type Requests = HashMap<u64, (String, Cause)>;
+
+/// Returns the requests of those revisions that a history still has.
+pub(crate) type AuthorsAt<'a> = dyn FnMut(&BTreeSet<u64>) -> Result<Requests, CommandError> + 'a;
 
 /// Why a key stays as it is.
 pub(super) struct Obstacle {
@@ -29,8 +34,8 @@ pub(super) struct Obstacle {
 pub(super) struct Leases<'a> {
     job: &'a Job,
     is_alive: HashMap<i64, bool>,
-    /// The authors of the records to restore, by their mod revisions.
-    owners: HashMap<u64, String>,
+    /// The requests that wrote the records to restore.
+    owners: Requests,
 }
 
 impl<'a> Leases<'a> {
@@ -50,7 +55,7 @@ impl<'a> Leases<'a> {
                 unknown.insert(cluster.has_lease(step.lease)?);
             }
             let has_owner = is_alive.get(&step.lease).copied().unwrap_or(touched.was_leased);
-            if has_owner && matches!(touched.culprit, Culprit::User(_)) {
+            if has_owner && (matches!(touched.culprit, Culprit::User(_)) || is_named_after_lease(step)) {
                 revisions.insert(step.mod_revision.cast_unsigned());
             }
         }
@@ -66,17 +71,18 @@ impl<'a> Leases<'a> {
         old_value: Option<&[u8]>,
         present: Option<&Record>,
     ) -> Option<Obstacle> {
-        // etcd's locks and elections name their keys after the lease. A lock has no value, and a candidate
-        // resigns with a transaction. Either would lose its place in the queue, whoever has deleted it.
+        let owner = self.owners.get(&step.mod_revision.cast_unsigned());
+        // A lock has no value, and a candidate campaigns and resigns with a transaction. Either would lose
+        // its place in the queue, whoever has deleted it.
         let is_lock = || {
-            step.key.ends_with(format!("/{:x}", step.lease).as_bytes())
-                && (old_value.is_some_and(<[u8]>::is_empty) || touched.was_deleted_by_txn)
+            is_named_after_lease(step)
+                && (old_value.is_some_and(<[u8]>::is_empty)
+                    || touched.was_deleted_by_txn
+                    || owner.is_some_and(|(_, cause)| *cause == Cause::Txn))
         };
         let is_damaged = || match &touched.culprit {
             Culprit::Ranges => true,
-            Culprit::User(user) => {
-                self.owners.get(&step.mod_revision.cast_unsigned()).is_some_and(|owner| **owner != **user)
-            }
+            Culprit::User(user) => owner.is_some_and(|(name, _)| **name != **user),
             Culprit::Unknown => false,
         };
         let (reason, is_failure) = match self.is_alive.get(&step.lease) {
@@ -91,6 +97,11 @@ impl<'a> Leases<'a> {
         };
         Some(Obstacle { reason, is_failure })
     }
+}
+
+/// Whether the key of `step` has the form that etcd's locks and elections use, and some services too.
+fn is_named_after_lease(step: &Step) -> bool {
+    step.key.ends_with(format!("/{:x}", step.lease).as_bytes())
 }
 
 fn is_exact(job: &Job) -> bool {

@@ -22,6 +22,7 @@ use kelson_shared::base::key_text::{bounded, escape};
 use kelson_shared::config::flags::quantity;
 use kelson_storage::key_value::KeyValue;
 
+pub(crate) use self::leases::Requests;
 use self::leases::{AuthorsAt, Leases};
 pub(crate) use self::namespace::NamespaceHistory;
 pub(crate) use self::rewind::Rewind;
