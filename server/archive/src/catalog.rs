@@ -34,12 +34,6 @@ const SILENCE_MS: u64 = 5 * 60_000;
 const END_ENTRIES_FIRST: u64 = 1024;
 const END_ENTRIES_FACTOR: u64 = 4;
 
-/// The names on one page of a listing. Source: S3's `ListObjectsV2`.
-const PAGE_NAMES: usize = 1000;
-
-/// The revision of a store in which no key was ever written.
-const EMPTY_REVISION: u64 = 1;
-
 /// The files of an archive.
 #[derive(Default)]
 pub struct Catalog {
@@ -127,8 +121,8 @@ impl Catalog {
     /// Lists only the last segments of `timeline`, back to one whose beginning `is_early` accepts. `index` is
     /// the log index of the cluster that writes it. A week has 120 pages of names, and this needs a few.
     ///
-    /// Returns `None` if only the whole archive will do: the timeline begins later, or is one of several and
-    /// began on an empty store.
+    /// Returns `None` if only the whole archive will do: the timeline begins later, or is one of several,
+    /// which may have the same revisions.
     pub async fn list_end(
         bucket: &ObjectBucket,
         timeline: u64,
@@ -142,11 +136,7 @@ impl Catalog {
             Content::Base(_) => None,
         };
         if bucket.timelines().await? != [timeline] {
-            let names: Vec<_> = bucket.list(&directory).take(PAGE_NAMES).try_collect().await?;
-            let first = names.iter().filter_map(parse).find_map(|file| start_of(&file));
-            if !names.is_sorted() || first.is_none_or(|first| first.revision <= EMPTY_REVISION) {
-                return Ok(None);
-            }
+            return Ok(None);
         }
         let (mut files, mut entries) = (BTreeSet::new(), END_ENTRIES_FIRST);
         loop {

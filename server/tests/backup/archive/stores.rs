@@ -9,7 +9,7 @@ use super::bucket::{Bucket, Provider};
 use super::isolation::on_each_provider;
 use super::{noise, text};
 use crate::backup::data::{Client, state};
-use crate::backup::member::cluster;
+use crate::backup::member::{cluster, start_all};
 
 on_each_provider!(a_self_signed_certificate_is_trusted_once_a_variable_names_it);
 async fn a_self_signed_certificate_is_trusted_once_a_variable_names_it(provider: Provider) {
@@ -155,4 +155,27 @@ async fn a_hung_server_delays_no_write_and_does_not_prevent_a_shutdown(provider:
     client.fill(3).await;
     assert!(member.stop().await.success());
     assert!(member.log().contains("stopping with changes that are not in the archive"));
+}
+
+on_each_provider!(an_undo_does_not_choose_between_timelines_that_share_a_revision);
+async fn an_undo_does_not_choose_between_timelines_that_share_a_revision(provider: Provider) {
+    let (scratch, bucket) = (tempfile::tempdir().unwrap(), Bucket::start(provider));
+    let archive = bucket.archive(scratch.path());
+    let (mut lost, client) = archive.single("a", &[]).await;
+    client.put("k", b"1", 0).await;
+    let revision = client.put("k", b"2", 0).await;
+    archive.reaches(revision).await;
+    lost.stop().await;
+
+    // A client writes to the empty store before its timeline begins.
+    let mut members = cluster::<1>(scratch.path(), "b");
+    start_all(&mut members, &crate::backup::tools::kelson(), &[]).await;
+    members[0].client().put("early", "1").await;
+    members[0].stop().await;
+    archive.start(&mut members, &[]).await;
+    members[0].logs("archived a base").await;
+    assert_eq!(members[0].client().put("k", "3").await, revision);
+    let undo = format!("undo --endpoints {} --from-revision {revision} --apply", members[0].client_url);
+    let error = archive.run(&undo).unwrap_err();
+    assert!(error.contains("several timelines have such changes"), "{error}");
 }
