@@ -13,8 +13,10 @@ UNIT_LINK=/etc/systemd/system/multi-user.target.wants/$UNIT
 # A manifest that somebody has installed meanwhile is newer, and stays.
 RESUME="if [ -e $MANIFEST ] || [ ! -e $HIDDEN ]; then rm -f $HIDDEN; else mv $HIDDEN $MANIFEST; fi && sync -f ${MANIFEST%/*}"
 
-# The kernel keeps only the first 15 bytes of a name.
-has_controllers() { grep -q -s -x kube-controller /proc/[0-9]*/comm; }
+# The kernel keeps only the first 15 bytes of a name, and Calico's kube-controllers has the same ones.
+has_controllers() {
+  grep -l -s -x kube-controller /proc/[0-9]*/comm | sed 's/comm$/cmdline/' | xargs -r grep -l -s kube-controller-manager | grep -q .
+}
 lacks_controllers() { ! has_controllers; }
 
 # The kubelet reads its manifests every 20 s, and gives a pod 30 s to end.
