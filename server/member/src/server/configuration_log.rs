@@ -54,6 +54,13 @@ pub(super) fn log_configuration(config: &Config) {
             kelson_shared::status::units::seconds(config.archive.retention.as_secs())
         );
     }
+    let kept = config.data_dir.join("member").join("unarchived");
+    if (config.archive.location.is_none() || config.storage.keys != KeySource::None) && kept.exists() {
+        warn!(
+            path = %kept.display(),
+            "these changes stay on disk until their archive takes them, and are not converted to a new encryption key"
+        );
+    }
     if config.unsafe_no_fsync {
         warn!("fsync is disabled (--unsafe-no-fsync): a crash of this machine can lose data");
     }

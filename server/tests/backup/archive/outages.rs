@@ -95,6 +95,16 @@ async fn kept_changes_are_encrypted_by_the_members_key_and_then_for_a_new_recipi
 }
 
 #[tokio::test]
+async fn kept_changes_that_a_later_key_does_not_encrypt_are_named() {
+    let (scratch, bucket) = (tempfile::tempdir().unwrap(), Bucket::start(Provider::S3));
+    let archive = bucket.archive(scratch.path());
+    let mut member = stopped_in_an_outage(&archive, &bucket, &[]).await;
+    shell(scratch.path(), "umask 077; head -c 32 /dev/urandom | base64 > keys");
+    member.start(&kelson(), &["--encryption-key-file=keys"]);
+    member.logs("member/unarchived").await;
+}
+
+#[tokio::test]
 async fn kept_changes_wait_for_their_archive_and_reach_their_timeline_after_a_forced_start() {
     let (scratch, bucket) = (tempfile::tempdir().unwrap(), Bucket::start(Provider::S3));
     let archive = bucket.archive(scratch.path());
