@@ -228,3 +228,23 @@ async fn another_cluster_gets_no_keys_and_later_changes_are_mentioned() {
     assert_eq!(value(&other, "/password").await, None);
     assert!(matches!(undo(&member), (true, warning) if warning.contains("later changes are not undone")));
 }
+
+/// A snapshot does not say whether a transaction wrote a key, which is how a candidate campaigns.
+#[tokio::test]
+async fn a_key_that_may_be_a_candidate_does_not_come_back() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (member, client) = single(scratch.path(), &kelson()).await;
+    let lease = member.client().grant(600).await;
+    let candidate = format!("/leader/{lease:x}");
+    client.put(&candidate, b"a candidate", lease).await;
+    let last_put = client.put("/leader/note", b"a service", lease).await;
+    client.delete_prefix("/leader/").await;
+    save(&member, "s.db").await;
+    let undo = |key: &str| {
+        snapshot(&member, &format!("undo --from-revision {} --exact {key} --apply", last_put + 1))
+    };
+    assert!(undo(&candidate).unwrap_err().contains("were left as they are: 1"));
+    assert_eq!(value(&member, &candidate).await, None);
+    undo("/leader/note").unwrap();
+    assert_eq!(value(&member, "/leader/note").await.unwrap(), b"a service");
+}

@@ -90,6 +90,9 @@ impl<'a> Leases<'a> {
             _ if is_ignored(self.job, &step.key) => ("Kubernetes keeps it only for a while", false),
             Some(false) => ("its lease has ended", present.is_some()),
             Some(true) if is_lock() => ("it is a lock, which nobody would release again", true),
+            Some(true) if is_named_after_lease(step) && owner.is_none() => {
+                ("it may be a lock, because the history lacks the request that wrote it", true)
+            }
             _ if is_exact(self.job) || (step.existed() && touched.ends_with(present) && is_damaged()) => {
                 return None;
             }
