@@ -39,9 +39,13 @@ pub(super) fn advice(side: &Side<'_>, survey: &ClusterReports) -> Vec<Finding> {
     findings
 }
 
-/// Returns the findings about the endpoints and members that gave no report. The endpoint of a member that
-/// is unreachable according to `findings` gets none.
-pub(super) fn silence(survey: &ClusterReports, findings: &[Finding]) -> Vec<Finding> {
+fn silent_endpoint((url, cause): &(Url, String)) -> Finding {
+    Finding::new(ProblemKind::Endpoint, None, format!("{url} gave no report: {cause}."))
+        .with_remedy(endpoint_remedy(cause))
+}
+
+/// Returns the findings about the endpoints of the members that are unreachable according to `findings`.
+pub(super) fn explained_endpoints(survey: &ClusterReports, findings: &[Finding]) -> Vec<Finding> {
     let is_unreachable = |member: &&Member| {
         let mut unreachable = findings.iter().filter(|finding| finding.is(ProblemKind::Unreachable));
         !member.is_connected && unreachable.any(|finding| finding.member_id.as_ref() == Some(&member.id))
@@ -49,11 +53,13 @@ pub(super) fn silence(survey: &ClusterReports, findings: &[Finding]) -> Vec<Find
     let members = survey.unchecked.iter().map(|(member, _)| member).filter(is_unreachable);
     let urls = members.flat_map(|member| &member.client_urls).filter_map(|url| Url::parse(url).ok());
     let explained: BTreeSet<_> = urls.map(|url| url.authority().to_owned()).collect();
-    let endpoints = survey.failed_endpoints.iter().filter(|(url, _)| !explained.contains(url.authority()));
-    let endpoints = endpoints.map(|(url, cause)| {
-        Finding::new(ProblemKind::Endpoint, None, format!("{url} gave no report: {cause}."))
-            .with_remedy(endpoint_remedy(cause))
-    });
+    let endpoints = survey.failed_endpoints.iter().filter(|(url, _)| explained.contains(url.authority()));
+    endpoints.map(silent_endpoint).collect()
+}
+
+/// Returns the findings about the endpoints and members that gave no report.
+pub(super) fn silence(survey: &ClusterReports) -> Vec<Finding> {
+    let endpoints = survey.failed_endpoints.iter().map(silent_endpoint);
     // Skip members that are down, which their peers report, and witnesses, which advertise no client URL. The
     // rest is only advice, because peers still report their disk latency and lag.
     let hidden = survey

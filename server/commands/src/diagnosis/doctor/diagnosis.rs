@@ -14,11 +14,11 @@ use super::{checks, client_certificates, clocks, problems, replicas, restart};
 pub(super) fn diagnose(survey: &ClusterReports) -> Vec<Finding> {
     // The other checks tell members apart by their ids, so their remedies would mislead.
     if !survey.twins.is_empty() {
-        return [checks::twins(survey), checks::silence(survey, &[])].concat();
+        return [checks::twins(survey), checks::silence(survey)].concat();
     }
     let sides = sides::divide(&survey.reports);
     let side_findings = diagnose_sides(&sides, survey);
-    let mut findings = checks::silence(survey, &side_findings);
+    let mut findings = checks::silence(survey);
     let has_quorum = sides.first().is_some_and(Side::serves);
     for waiting in &survey.waiting {
         // The remedy of a member that misses its peers is for a lost quorum, and would harm a cluster that

@@ -12,6 +12,9 @@ use kelson_shared::status::problem_kind::{DISK_ALARM_REMEDY, NOSPACE_LINK, Probl
 use kelson_shared::status::report::Report;
 use serde::Serialize;
 
+use super::checks;
+use super::survey::ClusterReports;
+
 /// One thing that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
@@ -119,9 +122,9 @@ impl Diagnosis {
         format!("{}\n", json_for_terminal(&json))
     }
 
-    /// Returns the text for a terminal. `reports` give the members' names.
-    pub(super) fn text(&self, reports: &[Report]) -> String {
-        let findings = condensed(&self.findings, reports);
+    /// Returns the text for a terminal. `survey` is the source of the findings.
+    pub(super) fn text(&self, survey: &ClusterReports) -> String {
+        let findings = condensed(&self.findings, survey);
         let mut text = String::new();
         for finding in &findings {
             text += &format!("{:<8}{}\n", finding.severity.label(), printable(&finding.text));
@@ -150,7 +153,8 @@ impl Diagnosis {
 
 /// Returns `findings` for a person, who wants to read each thing once. The JSON keeps one finding for each
 /// member and check, because programs select by those.
-fn condensed(findings: &[Finding], reports: &[Report]) -> Vec<Finding> {
+fn condensed(findings: &[Finding], survey: &ClusterReports) -> Vec<Finding> {
+    let reports = &survey.reports;
     let members = reports.iter().flat_map(|report| report.members.iter().map(move |member| (report, member)));
     let names: BTreeMap<_, _> =
         members.map(|(report, member)| (&member.id, report.name_of(&member.id))).collect();
@@ -159,9 +163,13 @@ fn condensed(findings: &[Finding], reports: &[Report]) -> Vec<Finding> {
             && finding.link.as_deref() == Some(NOSPACE_LINK)
             && finding.remedy != DISK_ALARM_REMEDY
     });
+    let explained = checks::explained_endpoints(survey, findings);
+    let is_implied = |finding: &Finding| {
+        explained.contains(finding) || (has_quota_alarm && finding.is(ProblemKind::Quota))
+    };
     // Each finding, with the members that it names, and with its text before and after "ember NAME: ".
     let mut groups = Vec::<(Finding, Vec<&str>, Option<(&str, &str)>)>::new();
-    for finding in findings.iter().filter(|finding| !(has_quota_alarm && finding.is(ProblemKind::Quota))) {
+    for finding in findings.iter().filter(|finding| !is_implied(finding)) {
         let name = finding.member_id.as_ref().and_then(|id| names.get(id)).copied();
         let parts = name.and_then(|name| finding.text.split_once(&format!("ember {name}: ")));
         let position = groups.iter().rposition(|(other, _, other_parts)| match parts {

@@ -57,7 +57,7 @@ pub fn examine(access: &Access, server_hosts: ServerHosts, is_json: bool) -> Res
     reports.set_server_hosts(server_hosts);
     let survey = Runtime::new()?.block_on(survey::survey(&reports, &access.endpoints));
     let diagnosis = Diagnosis::new(&survey.reports, diagnosis::diagnose(&survey));
-    print(&if is_json { diagnosis.json() } else { diagnosis.text(&survey.reports) })?;
+    print(&if is_json { diagnosis.json() } else { diagnosis.text(&survey) })?;
     match diagnosis.faults {
         0 => Ok(()),
         _ => Err(CommandError::Reported),

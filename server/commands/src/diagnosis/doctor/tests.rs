@@ -174,7 +174,7 @@ fn a_cluster_that_has_never_formed_is_not_told_to_force() {
 
 /// Returns the first line of each finding that the doctor prints.
 fn headlines(survey: &ClusterReports) -> Vec<String> {
-    let text = Diagnosis::new(&survey.reports, diagnose(survey)).text(&survey.reports);
+    let text = Diagnosis::new(&survey.reports, diagnose(survey)).text(survey);
     let lines = text.lines().filter(|line| line.starts_with("FAULT") || line.starts_with("advice"));
     lines.map(|line| line[8..].to_owned()).collect()
 }
@@ -187,12 +187,14 @@ fn a_dead_member_is_one_finding_and_another_endpoint_keeps_its_own() {
         fail(&mut reports, "*c", "");
         reports[0].problems.push(Problem::new(ProblemKind::QuorumAtRisk, None, "Only 2 of 3."));
         let dead = Member { client_urls: vec!["http://c:2379".to_owned()], ..reports[0].members[2].clone() };
-        let lines = headlines(&ClusterReports {
+        let survey = ClusterReports {
             reports,
             failed_endpoints: vec![(Url::parse(endpoint).unwrap(), "refused".to_owned())],
             unchecked: vec![(dead, "refused".to_owned())],
             ..ClusterReports::default()
-        });
+        };
+        assert!(diagnose(&survey).iter().any(|finding| finding.is(ProblemKind::Endpoint)), "JSON keeps it");
+        let lines = headlines(&survey);
         assert!(lines.len() == count && lines[count - 1].ends_with("would lose the quorum."), "{lines:?}");
     }
 }
