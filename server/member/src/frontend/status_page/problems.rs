@@ -301,8 +301,11 @@ fn quota(report: &Report) -> Option<Problem> {
         let text = format!("The database uses {percent}% of its quota.{cause}");
         Problem::new(ProblemKind::Quota, Some(&report.member_id), text)
     };
+    // Kubernetes' history goes on into the reserve above the quota, and is then compacted.
+    let has_reserve = report.quotas.is_used_by_kubernetes && report.quotas.compacts_near_quota;
+    let is_used_up = if has_reserve { database.live_bytes >= database.quota_bytes } else { percent >= 100 };
     // Under an alarm, that is the fault.
-    let is_full = percent >= 100 && report.alarms.is_empty();
+    let is_full = is_used_up && report.alarms.is_empty();
     Some(match history(report, QUOTA_PERCENT) {
         Some(history) => problem(history).with_remedy(HISTORY_REMEDY).critical_if(is_full),
         None if is_full => problem(largest_prefix(report)).with_remedy(FULL_QUOTA_REMEDY).critical_if(true),
@@ -549,6 +552,25 @@ mod tests {
                     "{text}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_database_at_its_quota_is_a_fault_unless_its_history_is_in_the_reserve() {
+        for (is_kubernetes, compacts, live_bytes, expected) in [
+            (false, true, 5, "quota!"),
+            (true, false, 90, "quota!"),
+            (true, true, 5, "quota"),
+            (true, true, 90, "quota"),
+            (true, true, 100, "quota!"),
+        ] {
+            let found = kinds(|report, _| {
+                (report.database.in_use_bytes, report.database.quota_bytes) = (105, Some(100));
+                report.database.live_bytes = Some(live_bytes);
+                report.quotas.is_used_by_kubernetes = is_kubernetes;
+                report.quotas.compacts_near_quota = compacts;
+            });
+            assert_eq!(found, expected, "{is_kubernetes} {compacts} {live_bytes}");
         }
     }
 
