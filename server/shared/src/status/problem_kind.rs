@@ -205,7 +205,7 @@ problem_kinds! {
     Quota: "quota", Member, Varies, "docs/sizing.md#quota",
         /// The share that is reported, of the database's quota and of the limit of a prefix.
         QUOTA_PERCENT = 80,
-        "The database uses {QUOTA_PERCENT}% of the quota. A fault at 100%.",
+        "The database uses {QUOTA_PERCENT}% of the quota. A fault once it is full.",
         "Delete the keys that you do not need and then compact, or raise --quota-backend-bytes. Puts are \
          refused at 100%.";
     SmallVolume: "small_volume", Member, Advice, "docs/sizing.md#disk-space",

@@ -17,8 +17,8 @@ use crate::common::secrets::Identity;
 /// Restore keys as of one moment into a running cluster, through the first endpoint that knows a leader.
 ///
 /// No other key is changed, none is deleted, and keys with a lease are skipped. It is safe to repeat. For
-/// Kubernetes, stop kube-controller-manager and all operators first. The command refuses a write that would
-/// make Kubernetes delete an object in use. A base is unpacked in $TMPDIR.
+/// several of Kubernetes' objects, stop kube-controller-manager and all operators first. The command refuses
+/// a write that would make Kubernetes delete an object in use. A base is unpacked in $TMPDIR.
 #[derive(Args)]
 #[command(override_usage = "kelson archive put-back [URL] (--at TIME | --revision N) \
     (--exact KEY | --prefix P | --namespace N | --crd NAME) [flags]")]

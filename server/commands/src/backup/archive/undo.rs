@@ -48,8 +48,8 @@ const UNARCHIVED: &str = "(not archived yet)";
 ///
 /// A key that another change has touched too, in between or since, is a conflict. The write is atomic up to
 /// 128 keys and 1 MiB, and is safe to repeat with the same revisions. If a quota is used up, the deletions
-/// come first. For Kubernetes, stop kube-controller-manager and all operators first; in the directory of a
-/// kubeadm cluster, the command stops the controller manager if it has to.
+/// come first. For several of Kubernetes' objects, stop kube-controller-manager and all operators first; in
+/// the directory of a kubeadm cluster, the command stops the controller manager if it has to.
 ///
 /// A key whose lease is alive comes back with that lease if only deletions of several keys or one other user
 /// have changed it, or if --exact names it. Otherwise it is skipped, and the exit status is 1, except for

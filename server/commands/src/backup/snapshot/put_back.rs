@@ -20,8 +20,8 @@ use crate::common::output::CommandError;
 /// knows a leader.
 ///
 /// No other key is changed, none is deleted, and keys with a lease are skipped. It is safe to repeat. For
-/// Kubernetes, stop kube-controller-manager and all operators first. The command refuses a write that would
-/// make Kubernetes delete an object in use.
+/// several of Kubernetes' objects, stop kube-controller-manager and all operators first. The command refuses
+/// a write that would make Kubernetes delete an object in use.
 ///
 /// The selected values are kept in $TMPDIR, and compressed or piped input is unpacked there.
 #[derive(Args)]
