@@ -75,6 +75,7 @@ pub fn import_snapshot(
 pub struct Restorable {
     /// The snapshot. For a merge, it is what [`Merge::write_head`] has written, and lacks most keys.
     pub head: Database,
+    /// The merge, if the data is that of one.
     pub merge: Option<Merge>,
 }
 

@@ -141,7 +141,7 @@ impl Unarchived {
             return Err(io::Error::other(format!("they would take more than {} bytes", self.bytes_max)));
         }
         let member = &self.data_dir.join("member");
-        check_reserve(member, &[member.to_owned()], bytes).map_err(io::Error::other)?;
+        check_reserve(member, std::slice::from_ref(member), bytes).map_err(io::Error::other)?;
         owner::prepare_directory(&self.directory);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let staged = self.directory.join(STAGED);
