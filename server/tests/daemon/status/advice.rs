@@ -82,18 +82,21 @@ async fn a_full_prefix_and_a_full_quota_have_one_severity_one_remedy_and_one_lin
     client.put_request(put_request("/small/2", &value)).await.unwrap_err();
     assert_agreement(&mut browser, member.ports, "prefix_quota", "fault").await;
 
-    let mut number = 0;
     // The name of a prefix is neither markup nor a path of the manual.
-    while client.put_request(put_request(&format!("<img src=x> docs/{number}.md"), &value)).await.is_ok() {
-        number += 1;
-    }
-    for (kind, severity) in [("quota", "advice"), ("alarm", "fault")] {
+    const LARGEST: &str = "The largest prefix is <img src=x> docs/,";
+    let mut keys = (0..).map(|number| format!("<img src=x> docs/{number}.md"));
+    // The first puts fill 85% of the quota.
+    for (puts, kind, severity) in [(34, "quota", "advice"), (usize::MAX, "alarm", "fault")] {
+        for key in keys.by_ref().take(puts) {
+            if client.put_request(put_request(&key, &value)).await.is_err() {
+                break;
+            }
+        }
         let problem = assert_agreement(&mut browser, member.ports, kind, severity).await;
-        assert!(
-            problem["text"].to_string().contains("The largest prefix is <img src=x> docs/,"),
-            "{problem}"
-        );
+        assert!(problem["text"].to_string().contains(LARGEST), "{problem}");
     }
+    let endpoint = format!("--endpoints=127.0.0.1:{}", member.ports.client);
+    assert_eq!(run(&["doctor", &endpoint], &[]).await.stdout.matches(LARGEST).count(), 1);
     assert_eq!(browser.evaluate("document.querySelector('main img') === null").await, true);
     let elsewhere = report(member.ports, "?prefix=/small/").await;
     assert_eq!(elsewhere["database"]["largest_prefix"]["name"], "<img src=x> docs/");
@@ -101,7 +104,6 @@ async fn a_full_prefix_and_a_full_quota_have_one_severity_one_remedy_and_one_lin
 
     // Following the remedy ends the alarm.
     client.delete_request(delete_between("<", "=")).await.unwrap();
-    let endpoint = format!("--endpoints=127.0.0.1:{}", member.ports.client);
     assert_eq!(run(&["compact", "latest", &endpoint], &[]).await.code, Some(0));
     report_when(member.ports, "no alarm", |it| it["alarms"] == json!([])).await;
     browser.close().await;
