@@ -92,7 +92,8 @@ async fn one_member_stays_writable_until_the_second_has_caught_up() {
 
 #[tokio::test]
 async fn a_joiner_that_needs_a_snapshot_logs_its_size() {
-    let mut cluster = Members::start_single(&SHORT_LOG).await;
+    // A snapshot has the rows as they are stored, so the large value must stay large.
+    let mut cluster = Members::start_single(&[&SHORT_LOG[..], &["--compression=false"]].concat()).await;
     let client = cluster.client(0);
     client.put("large", &"v".repeat(1 << 20)).await;
     cluster.write_backlog(0).await;
