@@ -223,6 +223,8 @@ pub(super) const STEPS: &[Step] = &[
                 "e2e/kubernetes/test_scripts.py::test_put_back",
                 "e2e/kubernetes/test_scripts.py::test_namesakes",
                 "e2e/kubernetes/test_scripts.py::test_undo",
+                "e2e/kubernetes/test_scripts.py::test_history",
+                "e2e/kubernetes/test_pause.py",
                 "e2e/kubernetes/test_scripts.py::test_inspect",
             ],
             install: &["etcd", "kubernetes"],
