@@ -102,6 +102,18 @@ impl Member {
         member
     }
 
+    /// Returns a member whose file has free pages in short runs, and that has another compaction to do.
+    fn with_free_pages() -> Self {
+        let shape = Shape { value_bytes: 3000, rows: 2000, surviving_percent: 50, ..SHARED_LEAVES };
+        let mut member = Self::filled(shape, &mut Random::new(1));
+        member.compact().unwrap();
+        member.settle();
+        (0..100).for_each(|_| member.run(super::tests::put("kept/last", "")));
+        member.run(Command::Compact { revision: member.store.reader().revision().cast_signed() });
+        member.checkpointer.step(true).unwrap();
+        member
+    }
+
     fn run(&mut self, command: Command) {
         let index = self.store.applied().map_or(0, |at| at.index + 1);
         let id = CommandId { origin: 1, session: 1, seq: index + 1 };
@@ -235,15 +247,34 @@ fn a_compaction_waits_without_space_and_goes_on_when_there_is_some() {
 
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
-fn a_compaction_gives_no_space_to_a_program_that_has_taken_nearly_all() {
-    let mut member = Member::filled(SHARED_LEAVES, &mut Random::new(1));
-    member.volume.leave_free(60 * KIB);
-    assert!(member.compact_until_it_waits().compaction_waits);
-    assert!(member.space().free_bytes <= 60 * KIB, "{:?}", member.space());
-    assert!(member.disk.exists(Path::new(INDEX_FILE)));
-    member.volume.enlarge(MIB);
+fn a_compaction_finishes_on_a_volume_that_another_program_has_filled_once() {
+    let mut member = Member::with_free_pages();
+    member.volume.leave_free(0);
     member.compact().unwrap();
     member.settle();
+}
+
+#[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
+fn a_compaction_keeps_pages_from_a_program_that_goes_on_filling_the_volume() {
+    // The program takes all space once the compaction has freed some.
+    for free_bytes in [0, 200 * KIB] {
+        let mut member = Member::with_free_pages();
+        let reusable_bytes = |member: &Member| member.store.reader().tables().file_usage().reusable_bytes;
+        let before = reusable_bytes(&member);
+        member.volume.leave_free(free_bytes);
+        for _ in 0..30 {
+            member.checkpointer.step(true).unwrap();
+            if member.space().free_bytes > free_bytes {
+                member.volume.leave_free(0);
+            }
+            member.run(super::tests::put("kept/last", ""));
+        }
+        let after = reusable_bytes(&member);
+        assert!(before > MIB && after + 600 * KIB >= before, "{before} {after}");
+        member.volume.enlarge(SHARED_LEAVES.volume_bytes + MIB);
+        member.compact().unwrap();
+    }
 }
 
 #[test]

@@ -240,10 +240,10 @@ struct Shared {
 }
 
 impl Shared {
-    /// Frees disk space for a start or a compaction: up to `bytes_max` of the free pages of `tables`, and the
-    /// index file if those are not enough to delete a single row.
-    fn make_room(&self, tables: &Tables, bytes_max: u64) -> Result<(), Fault> {
-        tables.make_room(bytes_max)?;
+    /// Frees disk space for a start or a compaction with [`Tables::make_room`], and deletes the index file if
+    /// that is not enough to delete a single row.
+    fn make_room(&self, tables: &Tables) -> Result<(), Fault> {
+        tables.make_room()?;
         if tables.allowance(&[]) < DELETION_BYTES {
             self.state.lock().index_file = None;
             index_file::remove(&*self.disk, &self.database)?;
@@ -317,7 +317,7 @@ impl Store {
         };
         // A member replaces some small files during its start.
         if tables.space().is_some_and(|space| space.free_bytes < DiskSpace::START_BYTES) {
-            store.shared.make_room(&tables, 2 * DiskSpace::START_BYTES)?;
+            store.shared.make_room(&tables)?;
         }
         Ok(store)
     }

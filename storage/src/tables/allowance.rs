@@ -56,16 +56,20 @@ impl Tables {
         }
     }
 
-    /// Returns up to `bytes_max` of free pages to the file system at once, until its reserve is free. Unlike
-    /// [`Tables::give_back_space`], it keeps no pages for later writes, and punches holes of any size.
+    /// Returns free pages to the file system at once, until it has space for a start and a few deletions.
+    /// Unlike [`Tables::give_back_space`], it punches holes of any size. It frees no more, because another
+    /// program can take that space, and the member then stops as soon as redb chooses one of the holes.
     ///
     /// # Errors
     /// As [`Tables::give_back_space`].
-    pub(crate) fn make_room(&self, bytes_max: u64) -> Result<(), Fault> {
-        let lacking = self.space().map_or(0, |space| space.reserve_bytes().saturating_sub(space.free_bytes));
+    pub(crate) fn make_room(&self) -> Result<(), Fault> {
+        let Some(space) = self.space() else {
+            return Ok(());
+        };
         let writer = &mut *self.writer.lock();
-        let blocks = lacking.min(bytes_max) / BLOCK_BYTES as u64;
-        writer.free_space.give_back_at_once(&writer.engine.file, blocks)?;
+        let allocator_bytes = writer.engine.file.length() / FILE_BYTES_PER_ALLOCATOR_BYTE;
+        let lacking = (2 * DiskSpace::START_BYTES + allocator_bytes).saturating_sub(space.free_bytes);
+        writer.free_space.give_back_at_once(&writer.engine.file, lacking / BLOCK_BYTES as u64)?;
         let summary = writer.summary();
         *self.summary.lock() = summary;
         Ok(())

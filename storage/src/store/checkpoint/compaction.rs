@@ -24,6 +24,7 @@ use parking_lot::MutexGuard;
 use super::dead_rows::DeadRows;
 use super::tombstones::{self, KeptTombstones};
 use super::{Captured, Checkpointer};
+use crate::disk::DiskSpace;
 use crate::error::Fault;
 use crate::limits::{COMPACTION_DEFERRALS_MAX, COMPACTION_ROWS_PER_BATCH};
 use crate::mvcc::history::History;
@@ -40,6 +41,9 @@ const COMPACTION_BYTES_PER_STEP: usize = 192 * 1024;
 /// Bytes in overflow pages at which a batch of deletions ends. redb reads each page that it frees, so a full
 /// batch of the largest rows would read 750 MiB.
 const DELETED_OVERFLOW_BYTES_PER_STEP: usize = 16 * 1024 * 1024;
+
+/// Free bytes below which another program has filled the volume. A member leaves more.
+const CONTESTED_BELOW_BYTES: u64 = DiskSpace::START_BYTES / 4;
 
 /// History links and revision boundaries that a compaction scans per step, under the state lock.
 const COMPACTION_LINKS_PER_STEP: u64 = if cfg!(test) { 4 } else { 2048 };
@@ -62,6 +66,8 @@ pub(super) struct Compaction {
     /// Set if this pass is a sweep, which only deletes the tombstones that were kept for an index file. It
     /// counts the bytes of those found so far.
     swept_bytes: Option<u64>,
+    /// Whether free pages were returned to the file system for this compaction.
+    has_made_room: bool,
 }
 
 /// The deletions of one compaction step.
@@ -147,6 +153,18 @@ impl Checkpointer {
         }
         Ok(dead)
     }
+
+    /// Turns free pages into the disk space that the compaction lacks, unless another program takes that
+    /// space. Those pages keep the member running on a full volume.
+    pub(super) fn make_room_for_compaction(&mut self, tables: &Tables) -> Result<(), Fault> {
+        let Some(compaction) = &mut self.compaction else {
+            return Ok(());
+        };
+        let is_contested = tables.space().is_some_and(|space| space.free_bytes < CONTESTED_BELOW_BYTES);
+        // The other program may have ended, which only an attempt can show.
+        let is_first_attempt = !std::mem::replace(&mut compaction.has_made_room, true);
+        if is_first_attempt || !is_contested { self.shared.make_room(tables) } else { Ok(()) }
+    }
 }
 
 impl Compaction {
@@ -161,6 +179,7 @@ impl Compaction {
             dead_rows: DeadRows::default(),
             all_seen: false,
             swept_bytes: None,
+            has_made_room: false,
         }
     }
 

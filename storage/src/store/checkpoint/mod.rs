@@ -65,14 +65,6 @@ use crate::tables::{LeaseCheckpoints, LeaseRow, Replaced, Rewrite, Tables, Write
 /// retains the pages for the previous commit, and for read transactions that began earlier.
 const FREED_AFTER: u8 = 3;
 
-/// Most bytes of holes that one step punches for a compaction that is short of space. Scattered pages take a
-/// system call each.
-const PUNCHED_BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
-
-/// Free bytes below which such a compaction gives nothing back. A member leaves more, so another program is
-/// filling the volume. It would also take the database's free pages, which keep the member running.
-const CONTESTED_BELOW_BYTES: u64 = DiskSpace::START_BYTES / 4;
-
 /// The storage thread's handle, which writes applied changes to the database. One thread owns it.
 pub struct Checkpointer {
     shared: Arc<Shared>,
@@ -301,8 +293,8 @@ impl Checkpointer {
             debug_assert!(!self.unsynced, "a durable step has left a commit unsynced");
             self.unsynced_bytes = 0;
         }
-        if dead.lacks_space && self.space().is_some_and(|space| space.free_bytes >= CONTESTED_BELOW_BYTES) {
-            self.shared.make_room(&captured.tables, PUNCHED_BYTES_PER_STEP)?;
+        if dead.lacks_space {
+            self.make_room_for_compaction(&captured.tables)?;
         }
         self.space_is_free = captured.tables.give_back_space()?;
         let compaction_waits = dead.waiting.is_some() || (dead.lacks_space && dead.deletes.is_empty());
