@@ -212,6 +212,35 @@ async fn a_store_that_starts_with_history_beyond_the_reserve_takes_writes() {
 }
 
 #[tokio::test]
+async fn a_copy_near_its_quota_keeps_its_history_while_leases_expire_until_a_key_is_put() {
+    let mut cluster = start(&["compact_rev_key"], &[]).await;
+    let client = cluster.client(0);
+    for _ in 0..85 {
+        write(&client, "/registry/configmaps/shop/hot", OBJECT_BYTES).await.unwrap();
+    }
+    let lease = client.grant(8).await;
+    client.put_request(pb::PutRequest { lease, ..put("/registry/masterleases/a", "") }).await.unwrap();
+    for member in 0..MEMBERS {
+        cluster.client(member).revision().await;
+    }
+    for member in 0..MEMBERS {
+        // As in a copy of a volume, the start must replay the puts from the log.
+        cluster.kill(member);
+        cluster.set_flag(member, "quota-backend-bytes", &(QUOTA_BYTES / 2).to_string());
+    }
+    cluster.spawn_all();
+    cluster.wait_until_healthy().await;
+    let client = cluster.client(0);
+    let oldest = async || client.range(pb::RangeRequest { revision: 2, ..single("a") }).await;
+    // The last 10 s of history are kept in any case.
+    tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+    assert_eq!(client.range(single("/registry/masterleases/a")).await.unwrap().count, 0);
+    oldest().await.expect("the history is kept");
+    client.put("/registry/masterleases/a", "").await;
+    eventually("a compaction", async || oldest().await.is_err()).await;
+}
+
+#[tokio::test]
 async fn a_cluster_that_is_simply_full_renews_its_leases_and_is_told_to_raise_the_quota() {
     const LEASE: &str = "/registry/leases/kube-node-lease/a";
     let cluster = start(&["compact_rev_key", LEASE], &[]).await;

@@ -7,7 +7,8 @@
 //!
 //! If the flag is not given, it is on once kube-apiserver has compacted the store, because that history would
 //! be gone within minutes anyway. Before that, or if kube-apiserver's compaction is off, its history is
-//! discarded only in the [`reserve`] above the quota, where etcd would refuse all puts.
+//! discarded only in the [`reserve`] above the quota, where etcd would refuse all puts. A restored copy that
+//! is only read keeps its history, which may be the reason for the restore.
 
 mod schedule;
 
@@ -77,13 +78,13 @@ pub(crate) async fn run(member: Arc<Member>) {
         schedule.sample(database.revision, now);
         let is_near = decision.history_fills_quota
             || (decision.history_fills_disks && now - last_deletion >= REPORT_DELAY);
-        let is_wanted = member
-            .limits
-            .compacts_near_quota
-            .unwrap_or_else(|| reserve::is_compacted_by_kubernetes(member.reader()));
-        let is_written = member.reserve.is_written();
-        let is_needed =
-            (is_near && is_wanted) || (decision.history_fills_reserve && (is_wanted || is_written));
+        let is_needed = match member.limits.compacts_near_quota {
+            Some(_) => is_near || decision.history_fills_reserve,
+            None => {
+                let is_wanted = is_near && reserve::is_compacted_by_kubernetes(member.reader());
+                (is_wanted || decision.history_fills_reserve) && is_in_use(&member, decision)
+            }
+        };
         if is_needed
             && let Some(revision) = schedule.due(&database, now)
             && may_compact(&member)
@@ -98,6 +99,12 @@ pub(crate) async fn run(member: Arc<Member>) {
             sleep(if decision.history_fills_reserve { LOOK_URGENTLY_EVERY } else { LOOK_EVERY }).await;
         }
     }
+}
+
+/// Whether clients put keys, or could not do so before a compaction.
+fn is_in_use(member: &Member, decision: ClusterDecision) -> bool {
+    let has_alarm = || member.reader().alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
+    member.reserve.is_written() || decision.disks_are_full || (has_alarm() && !member.reserve.is_half_free())
 }
 
 fn measure(reader: &StoreReader) -> Database {

@@ -26,6 +26,7 @@ mod recent_writes;
 mod resource;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use kelson_shared::base::key_text::bounded;
@@ -64,8 +65,8 @@ pub(crate) struct Reserve {
     reader: StoreReader,
     /// `None` if there is no quota, or the reserve is turned off.
     quota_bytes: Option<u64>,
-    /// The store's revision when this member started.
-    first_revision: u64,
+    /// The store's count of put bytes when this member had replayed its log, and began to serve.
+    first_put_bytes: OnceLock<u64>,
     in_flight: InFlight,
     state: Mutex<State>,
 }
@@ -135,6 +136,7 @@ pub(super) async fn admit(call: &Call, command: &Command, turn: &mut Turn<'_>) -
 /// run.
 pub(super) async fn watch(member: &Member) {
     let reserve = &member.reserve;
+    reserve.first_put_bytes.get_or_init(|| reserve.reader.put_bytes());
     loop {
         let is_half_full =
             reserve.quota_bytes.is_some_and(|quota| reserve.reader.projected_in_use() >= quota / 2);
@@ -159,7 +161,7 @@ impl Reserve {
     /// Creates the reserve above `quota_bytes`. With `None` there is never one.
     pub(super) fn new(reader: StoreReader, quota_bytes: Option<u64>) -> Self {
         Self {
-            first_revision: reader.revision(),
+            first_put_bytes: OnceLock::new(),
             reader,
             quota_bytes,
             in_flight: InFlight::default(),
@@ -167,10 +169,10 @@ impl Reserve {
         }
     }
 
-    /// Whether a key has changed since this member started. A copy that is only read keeps its history,
-    /// however small its quota is.
+    /// Whether a key was put since this member began to serve. Deletions do not count, because the leases of
+    /// a restored copy expire by themselves.
     pub(super) fn is_written(&self) -> bool {
-        self.reader.revision() > self.first_revision
+        self.first_put_bytes.get().is_some_and(|first| self.reader.put_bytes() > *first)
     }
 
     /// Measures the database; `None` if it has no reserve.
