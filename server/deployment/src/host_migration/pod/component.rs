@@ -66,9 +66,14 @@ pub(super) fn parked() -> impl Iterator<Item = Manifest> {
 
 /// Whether a program of the control plane runs.
 pub(super) fn has_process() -> bool {
-    // The kernel keeps only the first 15 bytes of a name.
-    let names = ["kube-apiserver", "kube-controller", "kube-scheduler"];
-    Process::all().any(|process| names.contains(&process.name().as_str()))
+    Process::all().any(|process| process.command_line().first().is_some_and(|program| is_component(program)))
+}
+
+/// Takes the whole `program`, because the kernel keeps only the first 15 bytes of a process's name, which
+/// Calico's kube-controllers has too.
+fn is_component(program: &str) -> bool {
+    let names = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+    names.iter().any(|name| Path::new(program).ends_with(name))
 }
 
 /// Puts all parked manifests back. A manifest that somebody has installed meanwhile is newer, and stays.
@@ -87,4 +92,15 @@ fn copy(from: &str, to: &str) -> anyhow::Result<()> {
     let context = || format!("cannot read {from}");
     let mode = fs::metadata(from).with_context(context)?.mode() & 0o777;
     system::write_file(to, mode, fs::read(from).with_context(context)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_component;
+
+    #[test]
+    fn calicos_controller_is_no_part_of_the_control_plane() {
+        assert!(is_component("kube-controller-manager") && is_component("/usr/local/bin/kube-apiserver"));
+        assert!(!is_component("/usr/bin/kube-controllers"));
+    }
 }
