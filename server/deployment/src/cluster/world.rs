@@ -567,6 +567,16 @@ impl HostState {
         self.is_running() && !self.is_serving() && !self.is_settled && self.failure.is_none()
     }
 
+    /// Whether the member serves, or may do so unseen. One without data needs to have lasted: it may be
+    /// serving from deleted files, but usually it has just been restarted, and will exit again.
+    pub(super) fn may_be_serving(&self) -> bool {
+        match self.condition {
+            Condition::Serving => true,
+            Condition::Unknown(_) => self.data != Data::None || self.is_settled,
+            Condition::Stopped | Condition::NotServing(_) => false,
+        }
+    }
+
     /// Whether the member runs, and has not responded for some time.
     pub(super) fn is_hung(&self) -> bool {
         matches!(self.condition, Condition::Unknown(_)) && self.is_settled

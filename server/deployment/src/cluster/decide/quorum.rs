@@ -92,12 +92,12 @@ pub(super) fn may_stop(situation: &Situation<'_>, Reachable { index, machine, ho
     }
 }
 
-/// Returns the number of voters that are seen to run, and have not reported that they do not serve.
+/// Returns the number of voters on reachable machines that may be serving.
 pub(super) fn possibly_serving(situation: &Situation<'_>) -> usize {
     situation
         .reachable()
         .filter(|reachable| votes(situation, reachable.index))
-        .filter(|reachable| matches!(reachable.host.condition, Condition::Serving | Condition::Unknown(_)))
+        .filter(|reachable| reachable.host.may_be_serving())
         .count()
 }
 

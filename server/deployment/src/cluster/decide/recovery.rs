@@ -199,9 +199,8 @@ fn returned_quorum(situation: &Situation<'_>) -> Option<String> {
         let has_data = reachable.machine.intent.is_managed()
             && matches!(reachable.host.data, Data::Of(_))
             && !is_copy(situation, *reachable);
-        let may_serve = matches!(reachable.host.condition, Condition::Serving | Condition::Unknown(_));
         let could_vote = reachable.machine.role != Role::Replica && !has_moved(situation, reachable.machine);
-        reachable.index != index && could_vote && (has_data || may_serve)
+        reachable.index != index && could_vote && (has_data || reachable.host.may_be_serving())
     };
     let returned_voters: Vec<_> = situation.reachable().filter(is_back).collect();
     // A forced survivor reports only itself, so the cluster directory gives the size of the old cluster.

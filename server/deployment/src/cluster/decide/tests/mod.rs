@@ -591,6 +591,24 @@ fn a_change_that_makes_members_exit_is_taken_back_on_all_that_were_down() {
 }
 
 #[test]
+fn recover_takes_silent_members_without_data_for_a_quorum_only_if_they_have_lasted() {
+    let mut model = running(&[Voter; 3]).model;
+    (0..2).for_each(|machine| lose_disk(&mut model, machine));
+    let recover = Goal { recovery: Some(crate::cluster::world::Recovery::Force), ..Goal::default() };
+    for is_settled in [false, true] {
+        let mut world = world_of(&model, 3);
+        for machine in &mut world.machines[..2] {
+            let Reach::Reachable(host) = &mut machine.reach else { unreachable!() };
+            (host.condition, host.is_settled) = (Condition::Unknown("refused".to_owned()), is_settled);
+        }
+        match decide(&world, &recover, &RunState::default()) {
+            Next::Refuse(cause) => assert!(is_settled && cause.contains("may be serving clients"), "{cause}"),
+            next => assert!(!is_settled, "{next:?}"),
+        }
+    }
+}
+
+#[test]
 fn the_plan_names_a_change_of_the_release() {
     let model = running(&[Voter; 3]).model;
     let text = |version: &str, recipients: usize| {
