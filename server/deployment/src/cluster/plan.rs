@@ -197,7 +197,8 @@ fn change_of_release(world: &World, forecast: &Forecast) -> Option<String> {
     } else if version_numbers(version) < version_numbers(newest_version) {
         "That is a DOWNGRADE; first read docs/changes.md#downgrade"
     } else {
-        "That is an upgrade; first read its \"Upgrade steps\" in the changelog"
+        "That is an upgrade; first read its \"Upgrade steps\" in the changelog. Afterwards, load its alert \
+         rules, kelson.rules.yaml, into Prometheus"
     };
     Some(format!("This installs Kelson {version}, and members run {newest_version}. {consequence}."))
 }

@@ -625,6 +625,7 @@ fn the_plan_names_a_change_of_the_release() {
     assert!(text("7.8.0", 3).contains("Upload Kelson 7.8.0 to m0") && text("7.8.0", 3).contains("DOWNGRADE"));
     assert!(text("7.10.0", 3).contains("That is an upgrade") && text("7.10.0", 1).contains("both releases"));
     assert!(text("7.10.0", 3).contains("\"Upgrade steps\" in the changelog"));
+    assert!(text("7.10.0", 3).contains("kelson.rules.yaml"));
     assert!(!text("7.9.0", 1).contains("members run") && !text("7.10.0", 0).contains("members run"));
 }
 
