@@ -102,7 +102,8 @@ def test_reissue_certificate(release, namespace, client):
 def test_change_authority(release, namespace, client):
     """Moves to tls.source=existing in two rolling updates: the first trusts the new CA, and the second uses it."""
     new_key = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
-    release.run(f"{new_key} -subj /CN=new -keyout new.key -out new.crt")
+    # Python verifies strictly, and refuses a CA without a key usage.
+    release.run(f"{new_key} -subj /CN=new -addext keyUsage=keyCertSign -keyout new.key -out new.crt")
     client.context.load_verify_locations(namespace.directory / "new.crt")
     for use in USES:
         (namespace.directory / use).mkdir()
