@@ -567,8 +567,9 @@ impl HostState {
         self.is_running() && !self.is_serving() && !self.is_settled && self.failure.is_none()
     }
 
-    /// Whether the member serves, or may do so unseen. One without data needs to have lasted: it may be
-    /// serving from deleted files, but usually it has just been restarted, and will exit again.
+    /// Whether the member serves, or may serve clients without responding to the workstation. A silent member
+    /// without data counts only once its condition has settled. Such a member may be serving from deleted
+    /// files, but usually systemd has just restarted it, and it will exit again.
     pub(super) fn may_be_serving(&self) -> bool {
         match self.condition {
             Condition::Serving => true,

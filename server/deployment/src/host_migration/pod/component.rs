@@ -69,8 +69,8 @@ pub(super) fn has_process() -> bool {
     Process::all().any(|process| process.command_line().first().is_some_and(|program| is_component(program)))
 }
 
-/// Takes the whole `program`, because the kernel keeps only the first 15 bytes of a process's name, which
-/// Calico's kube-controllers has too.
+/// Whether `program`, the first word of a command line, belongs to the control plane. A process's name cannot
+/// tell, because the kernel keeps only its first 15 bytes, and Calico's kube-controllers has the same ones.
 fn is_component(program: &str) -> bool {
     let names = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
     names.iter().any(|name| Path::new(program).ends_with(name))

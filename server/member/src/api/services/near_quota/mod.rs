@@ -101,7 +101,7 @@ pub(crate) async fn run(member: Arc<Member>) {
     }
 }
 
-/// Whether clients put keys, or could not do so before a compaction.
+/// Whether a client has put a key, or puts are refused until a compaction makes room for them.
 fn is_in_use(member: &Member, decision: ClusterDecision) -> bool {
     let has_alarm = || member.reader().alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
     member.reserve.is_written() || decision.disks_are_full || (has_alarm() && !member.reserve.is_half_free())
