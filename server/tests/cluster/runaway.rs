@@ -2,12 +2,12 @@
 
 use kelson_launcher::client::{delete_between, put, single};
 use kelson_launcher::http::get;
-use kelson_launcher::{Client, command, eventually};
+use kelson_launcher::{Client, Member, command, eventually};
 use kelson_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
 use crate::cluster::members::Members;
-use crate::cluster::settings::{MEMBERS, kelson};
+use crate::cluster::settings::{MEMBERS, kelson, scratch};
 
 const QUOTA_BYTES: usize = 2_000_000;
 /// The size of an object: 0.5% of the quota.
@@ -238,6 +238,36 @@ async fn a_copy_near_its_quota_keeps_its_history_while_leases_expire_until_a_key
     oldest().await.expect("the history is kept");
     client.put("/registry/masterleases/a", "").await;
     eventually("a compaction", async || oldest().await.is_err()).await;
+}
+
+#[tokio::test]
+async fn a_single_member_under_the_alarm_keeps_its_history_until_a_put_is_refused() {
+    let scratch = tempfile::tempdir_in(scratch()).unwrap();
+    let mut member = Member::new(scratch.path(), "copy", &["--unsafe-no-fsync"]);
+    member.start(&kelson(), &[]);
+    member.ready().await;
+    member.client().put("compact_rev_key", "").await;
+    for _ in 0..220 {
+        write(&member.client(), "/registry/configmaps/shop/hot", OBJECT_BYTES).await.unwrap();
+    }
+    member.stop().await;
+    let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
+    member.start(&kelson(), &[&quota, "--compact-near-quota=false"]);
+    eventually("the alarm", async || {
+        write(&member.client(), "a", 0).await.is_err_and(|refusal| refusal.message() == NO_SPACE)
+    })
+    .await;
+    member.stop().await;
+
+    member.start(&kelson(), &[&quota]);
+    member.ready().await;
+    let client = member.client();
+    let oldest = async || client.range(pb::RangeRequest { revision: 2, ..single("a") }).await;
+    // The last 10 s of history are kept in any case.
+    tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+    oldest().await.expect("the history is kept");
+    assert_eq!(write(&client, "a", 0).await.unwrap_err().message(), NO_SPACE);
+    eventually("a write", async || write(&client, "a", 0).await.is_ok()).await;
 }
 
 #[tokio::test]

@@ -12,6 +12,8 @@
 //! the arguments before the credentials. Apply then checks what depends on the order of the log: the
 //! permissions on keys, the alarms and the leases.
 
+use std::sync::atomic::Ordering;
+
 use http::HeaderMap;
 use kelson_proto::etcdserverpb::{self as pb, ResponseHeader};
 use kelson_shared::rpc::convert;
@@ -111,6 +113,10 @@ pub(super) async fn check_request(
 pub(super) async fn check_space(call: &Call, cost_bytes: u64) -> Result<Fit, ClientError> {
     if cost_bytes == 0 {
         return Ok(Fit::Quota);
+    }
+    // A store on every write would make the threads contend for the cache line.
+    if !call.is_asked_for_space.load(Ordering::Relaxed) {
+        call.is_asked_for_space.store(true, Ordering::Relaxed);
     }
     // 6. Writes slow down as a quorum's disks fill, and stop when they are full: `database space exceeded`.
     //    Rare paths like this one are boxed, to keep the future of every put small.

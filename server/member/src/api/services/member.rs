@@ -119,6 +119,8 @@ pub struct Member {
     pub(crate) near_quota: Arc<NearQuotaCompactions>,
     /// Whether this member's quota has refused a request since its NOSPACE alarm was last cleared.
     pub(super) quota_used_up: AtomicBool,
+    /// Whether a client has asked this member for a write that needs space, even if that was refused.
+    pub(super) is_asked_for_space: AtomicBool,
     /// Slows writes while the disks are nearly full.
     pub(super) write_pace: WritePace,
     /// The tombstones that the quota does not count.
@@ -163,6 +165,7 @@ impl Member {
             prefix_quotas: OnceLock::new(),
             near_quota: Arc::default(),
             quota_used_up: AtomicBool::new(false),
+            is_asked_for_space: AtomicBool::new(false),
             write_pace: WritePace::default(),
             kept_tombstones: Mutex::default(),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),

@@ -101,10 +101,14 @@ pub(crate) async fn run(member: Arc<Member>) {
     }
 }
 
-/// Whether a client has put a key, or puts are refused until a compaction makes room for them.
+/// Whether a client has put a key, or may be waiting for a compaction to make room for one.
 fn is_in_use(member: &Member, decision: ClusterDecision) -> bool {
     let has_alarm = || member.reader().alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
-    member.reserve.is_written() || decision.disks_are_full || (has_alarm() && !member.reserve.is_half_free())
+    let refuses_puts = || decision.disks_are_full || (has_alarm() && !member.reserve.is_half_free());
+    // The leader does not learn of the writes that its peers refuse.
+    let may_be_asked =
+        || member.is_asked_for_space.load(Ordering::Relaxed) || member.node.members().len() > 1;
+    member.reserve.is_written() || (refuses_puts() && may_be_asked())
 }
 
 fn measure(reader: &StoreReader) -> Database {
