@@ -256,6 +256,58 @@ fn a_compaction_finishes_on_a_volume_that_another_program_has_filled_once() {
 
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
+fn a_compaction_finishes_in_the_free_pages_while_another_program_takes_all_space() {
+    for free_bytes in [0, 200 * KIB] {
+        let mut member = Member::with_free_pages();
+        member.volume.leave_free(free_bytes);
+        while member.advance() {
+            assert!(member.space().free_bytes <= free_bytes, "free pages were given to the other program");
+            member.volume.leave_free(0);
+        }
+        member.settle();
+    }
+}
+
+/// Compacts a file that has both free pages and holes, while another program takes all space. Returns whether
+/// the compaction has finished.
+fn compact_beside_holes(seed: u64) -> bool {
+    let mut random = Random::new(seed);
+    let shape = Shape::draw(&mut random);
+    let surviving_percent = 20 + random.below(60);
+    let shape = Shape { volume_bytes: 1024 * MIB, rows: shape.rows * 3, surviving_percent, ..shape };
+    let mut member = Member::filled(shape, &mut random);
+    let delete = |key: String, range_end: String| {
+        Command::DeleteRange(DeleteRange { key: key.into(), range_end: range_end.into(), prev_kv: false })
+    };
+    let compact = |member: &mut Member| {
+        member.run(super::tests::put("kept/last", ""));
+        member.run(Command::Compact { revision: member.store.reader().revision().cast_signed() });
+    };
+    // Neighboring rows leave runs that are long enough for holes.
+    let digit = 1 + random.below(8);
+    member.run(delete(format!("kept/{digit}"), format!("kept/{}", digit + 1)));
+    compact(&mut member);
+    member.compact().unwrap();
+    member.settle();
+    for _ in 0..shape.rows / 10 {
+        member.run(delete(format!("kept/{}", random.below(shape.rows)), String::new()));
+    }
+    compact(&mut member);
+    member.checkpointer.step(true).unwrap();
+    (0..500).any(|_| {
+        member.volume.leave_free(0);
+        !member.checkpointer.step(false).unwrap().compaction_pending
+    })
+}
+
+#[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
+fn a_compaction_without_free_space_writes_into_no_hole() {
+    assert!((0..12).filter(|seed| compact_beside_holes(*seed)).count() > 0);
+}
+
+#[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
 fn a_compaction_keeps_pages_from_a_program_that_goes_on_filling_the_volume() {
     // The program takes all space once the compaction has freed some.
     for free_bytes in [0, 200 * KIB] {

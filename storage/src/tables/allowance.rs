@@ -7,8 +7,9 @@
 //! For example, with 4 MiB free the [allowance](DiskSpace::background_bytes) is about 1.9 MiB. A deleted row
 //! counts as [`DELETION_BYTES`], so a write deletes 120 rows instead of 500.
 //!
-//! Only the file system's free space counts. The database's own free pages do not, because redb may choose a
-//! hole or the end of the file instead. [`Tables::make_room`] turns those pages into free space.
+//! If the file system has next to no space, a compaction uses the database's own free pages instead, as far
+//! as redb chooses those before a hole or the end of the file. Only if they do not suffice either does
+//! [`Tables::make_room`] turn some into free space, which another program could take.
 //!
 //! A compaction frees a page only if it deletes all of its rows, or enough of them to merge it with a
 //! neighbor. Deleting a few rows that are scattered among live ones therefore frees little space until the
@@ -18,6 +19,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
 use super::block::layout::BLOCK_BYTES;
+use super::engine::reclaim::blocks_before_hole;
 use super::{NewRow, Tables, WriteBatch};
 use crate::disk::DiskSpace;
 use crate::error::Fault;
@@ -36,6 +38,10 @@ pub(super) const PAGE_BYTES_PER_ROW_BYTE: u64 = 2;
 /// state has two bits per block, and is rounded up to a power of two.
 const FILE_BYTES_PER_ALLOCATOR_BYTE: u64 = 8192;
 
+/// The allowance below which a compaction also counts the database's free pages, which takes a read of the
+/// allocator state.
+const OWN_PAGES_COUNT_BELOW_BYTES: u64 = 512 * 1024;
+
 impl Tables {
     /// Returns the bytes that background work may take in the next write, which also appends `rows`. It is
     /// `u64::MAX` if the free space is unknown.
@@ -44,16 +50,27 @@ impl Tables {
     }
 
     /// Returns how many rows the next write may delete, if it also appends `rows`.
-    pub(crate) fn deletable_rows(&self, rows: &[NewRow]) -> usize {
-        match self.space() {
-            None => usize::MAX,
-            // A reader of an old commit keeps the replaced pages from being freed, so each further deletion
-            // would take a part of the last reserve without returning any.
-            Some(space) if space.is_below_last_reserve() && self.has_reader_of_old_commit() => 0,
-            Some(space) => {
-                usize::try_from(self.allowance_on(space, rows) / DELETION_BYTES).unwrap_or(usize::MAX)
-            }
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    pub(crate) fn deletable_rows(&self, rows: &[NewRow]) -> Result<usize, Fault> {
+        let Some(space) = self.space() else {
+            return Ok(usize::MAX);
+        };
+        // A reader of an old commit keeps the replaced pages from being freed, so each further deletion would
+        // take a part of the last reserve without returning any.
+        if space.is_below_last_reserve() && self.has_reader_of_old_commit() {
+            return Ok(0);
         }
+        Ok(usize::try_from(self.deletion_allowance(space, rows)? / DELETION_BYTES).unwrap_or(usize::MAX))
+    }
+
+    /// Whether neither the file system nor the database's free pages suffice to delete a row.
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    pub(crate) fn lacks_room_for_deletion(&self) -> Result<bool, Fault> {
+        self.space().map_or(Ok(false), |space| Ok(self.deletion_allowance(space, &[])? < DELETION_BYTES))
     }
 
     /// Returns free pages to the file system at once, until it has space for a start and a few deletions.
@@ -84,6 +101,19 @@ impl Tables {
     /// Measures the file system of the database.
     pub(crate) fn space(&self) -> Option<DiskSpace> {
         DiskSpace::of(&*self.disk, self.path.parent().unwrap_or(&self.path))
+    }
+
+    fn deletion_allowance(&self, space: DiskSpace, rows: &[NewRow]) -> Result<u64, Fault> {
+        let allowance = self.allowance_on(space, rows);
+        if allowance >= OWN_PAGES_COUNT_BELOW_BYTES {
+            return Ok(allowance);
+        }
+        let own_blocks = {
+            let writer = self.writer.lock();
+            if writer.is_durable { blocks_before_hole(&writer.engine.file)? } else { 0 }
+        };
+        let own = DiskSpace { free_bytes: own_blocks * BLOCK_BYTES as u64, ..space };
+        Ok(allowance.max(self.allowance_on(own, rows)))
     }
 
     fn allowance_on(&self, space: DiskSpace, rows: &[NewRow]) -> u64 {

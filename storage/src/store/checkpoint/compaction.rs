@@ -130,7 +130,7 @@ impl Checkpointer {
             compaction.scan(&self.shared, self.generation, &captured.tables, &mut self.kept)?;
         } else {
             dead.deletes = compaction.dead_rows.take(COMPACTION_ROWS_PER_BATCH);
-            let fitting = captured.tables.deletable_rows(&captured.batch.rows);
+            let fitting = captured.tables.deletable_rows(&captured.batch.rows)?;
             if fitting < dead.deletes.len() {
                 dead.lacks_space = true;
                 compaction.dead_rows.put_back(dead.deletes.split_off(fitting));
@@ -160,6 +160,10 @@ impl Checkpointer {
         let Some(compaction) = &mut self.compaction else {
             return Ok(());
         };
+        // The pages that earlier deletions have replaced may suffice, once they are free.
+        if self.space_steps > 0 || !tables.lacks_room_for_deletion()? {
+            return Ok(());
+        }
         let is_contested = tables.space().is_some_and(|space| space.free_bytes < CONTESTED_BELOW_BYTES);
         // The other program may have ended, which only an attempt can show.
         let is_first_attempt = !std::mem::replace(&mut compaction.has_made_room, true);

@@ -43,6 +43,10 @@ impl BlockSet {
         }
     }
 
+    pub(in crate::tables) fn contains(&self, block: u64) -> bool {
+        self.words.get((block / WORD_BITS) as usize).is_some_and(|word| word >> (block % WORD_BITS) & 1 == 1)
+    }
+
     /// Returns the number of blocks in the set.
     pub(in crate::tables) fn len(&self) -> u64 {
         self.words.iter().map(|word| u64::from(word.count_ones())).sum()

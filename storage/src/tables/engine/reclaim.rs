@@ -28,6 +28,7 @@
 //! level   bits u32 | bits in 64-bit words; a clear bit is a free page of that order
 //! ```
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::format::{
@@ -65,6 +66,9 @@ const RUN_BLOCKS_MIN: u64 = 16;
 /// reclaimed more slowly.
 const HOLE_BLOCKS_MAX: u64 = 64;
 
+/// Most blocks that [`blocks_before_hole`] counts: 2 MiB.
+const COUNTED_BLOCKS_MAX: usize = 512;
+
 /// The plan and progress of hole punching since the last durable commit. Owned by the writer.
 #[derive(Debug, Default)]
 pub(in crate::tables) struct FreeSpace {
@@ -95,7 +99,7 @@ impl FreeSpace {
     /// commit uses, or `None` if its allocator state cannot be read.
     pub(in crate::tables) fn plan(&mut self, file: &BlockFile) -> Result<Option<u64>, Fault> {
         self.is_planned = true;
-        let Some(Free { blocks: mut spare, total }) = Free::in_newest_commit(file)? else {
+        let Some(Free { blocks: mut spare, total, .. }) = Free::in_newest_commit(file)? else {
             return Ok(None);
         };
         let used = total.saturating_sub(spare.len());
@@ -149,6 +153,25 @@ impl FreeSpace {
     }
 }
 
+/// Returns about how many blocks redb can write after the newest commit, which must be durable, before it
+/// chooses a hole or extends the file. Those blocks need no space from the file system.
+pub(in crate::tables) fn blocks_before_hole(file: &BlockFile) -> Result<u64, Fault> {
+    let Some(free) = Free::in_newest_commit(file)? else {
+        return Ok(0);
+    };
+    let chosen_for = |page_blocks| {
+        let pages = free.first_pages.values().flatten();
+        pages.filter(move |page| page.end - page.start >= page_blocks).cloned().flatten()
+    };
+    // Every durable commit also writes the allocator's table, whose pages can be long.
+    let table_blocks = free.table_pages.iter().sum();
+    let for_table = chosen_for(free.table_pages.iter().copied().max().unwrap_or(1));
+    if file.count_before_hole(for_table.take(table_blocks as usize))? < table_blocks {
+        return Ok(0);
+    }
+    file.count_before_hole(chosen_for(1).take(COUNTED_BLOCKS_MAX))
+}
+
 /// Returns holes that cover up to `wanted` blocks of `spare`, in reverse order of punching. The longest runs
 /// are chosen first, and among equal ones those nearest to the end of the file. Runs of fewer than
 /// `run_blocks_min` blocks are left out.
@@ -170,10 +193,16 @@ fn longest(spare: &BlockSet, run_blocks_min: u64, mut wanted: u64) -> Vec<Range<
 }
 
 /// The blocks that a commit does not use.
+#[derive(Default)]
 struct Free {
     blocks: BlockSet,
     /// The number of all blocks, free or used.
     total: u64,
+    /// By region, the first [`COUNTED_BLOCKS_MAX`] free pages of each order. redb allocates from the first
+    /// page in this sequence that is long enough.
+    first_pages: BTreeMap<u64, Vec<Range<u64>>>,
+    /// The number of blocks in each page of the allocator's table.
+    table_pages: Vec<u64>,
 }
 
 impl Free {
@@ -186,13 +215,15 @@ impl Free {
         let Some(root) = root_of_table(file, commit.regions, commit.system_tables, TABLE)? else {
             return Ok(None);
         };
-        let mut free = Self { blocks: BlockSet::default(), total: 0 };
+        let mut free = Self::default();
         // Walk the whole table. It has one record for each region, and one that names the transaction which
         // wrote it.
         let mut transaction = None;
         let mut pages = vec![root];
         while let Some(page) = pages.pop() {
-            let Some(content) = file.read_range(commit.regions.blocks(page))? else {
+            let blocks = commit.regions.blocks(page);
+            free.table_pages.push(blocks.end - blocks.start);
+            let Some(content) = file.read_range(blocks)? else {
                 return Ok(None);
             };
             let is_known = match content[0] {
@@ -227,12 +258,17 @@ impl Free {
             return None;
         }
         let mut start = ENDS_AT + 4 * orders;
+        let first_pages = self.first_pages.entry(number).or_default();
         for order in 0..orders {
             let end = u32_at(record, ENDS_AT + 4 * order)? as usize;
             let (bits, words) = last_level(record.get(start..end)?)?;
-            for page in zeros(bits, words) {
+            for (place, page) in zeros(bits, words).enumerate() {
                 let page = page << order..((page + 1) << order).min(blocks);
-                self.blocks.insert(first + page.start..first + page.end);
+                let page = first + page.start..first + page.end;
+                if place < COUNTED_BLOCKS_MAX {
+                    first_pages.push(page.clone());
+                }
+                self.blocks.insert(page);
             }
             start = end;
         }
@@ -295,7 +331,6 @@ fn children_of(branch: &[u8]) -> Option<Vec<PageNumber>> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::path::Path;
     use std::sync::Arc;
 

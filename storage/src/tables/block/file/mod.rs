@@ -381,6 +381,16 @@ impl BlockFile {
         Ok(())
     }
 
+    /// Counts `blocks` up to the first that is a hole.
+    pub(in crate::tables) fn count_before_hole(
+        &self,
+        blocks: impl Iterator<Item = u64>,
+    ) -> Result<u64, Fault> {
+        while self.search_holes()? {}
+        let space = self.space.lock();
+        Ok(blocks.take_while(|block| !space.holes.contains(*block)).count() as u64)
+    }
+
     /// Asks the file system for the next of the holes that the file had when it was opened. Returns whether
     /// the search needs another step.
     pub(in crate::tables) fn search_holes(&self) -> Result<bool, Fault> {
