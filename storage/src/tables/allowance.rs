@@ -62,15 +62,26 @@ impl Tables {
         if space.is_below_last_reserve() && self.has_reader_of_old_commit() {
             return Ok(0);
         }
-        Ok(usize::try_from(self.deletion_allowance(space, rows)? / DELETION_BYTES).unwrap_or(usize::MAX))
+        let mut allowance = self.allowance_on(space, rows);
+        if allowance < OWN_PAGES_COUNT_BELOW_BYTES {
+            allowance = allowance.max(self.allowance_on(self.own_space(space)?, rows));
+        }
+        Ok(usize::try_from(allowance / DELETION_BYTES).unwrap_or(usize::MAX))
     }
 
-    /// Whether neither the file system nor the database's free pages suffice to delete a row.
+    /// Whether a compaction can go on in the database's free pages. `is_freeing` says that the next commits
+    /// free the pages that earlier deletions have replaced.
     ///
     /// # Errors
     /// The database cannot be read.
-    pub(crate) fn lacks_room_for_deletion(&self) -> Result<bool, Fault> {
-        self.space().map_or(Ok(false), |space| Ok(self.deletion_allowance(space, &[])? < DELETION_BYTES))
+    pub(crate) fn own_pages_suffice(&self, is_freeing: bool) -> Result<bool, Fault> {
+        let Some(space) = self.space() else {
+            return Ok(false);
+        };
+        let own = self.own_space(space)?;
+        let fits_deletion = |space| self.allowance_on(space, &[]) >= DELETION_BYTES;
+        // Deletions that fit the file system keep `is_freeing` true, and would shrink to one row per commit.
+        Ok(fits_deletion(own) || (is_freeing && own.free_bytes > 0 && !fits_deletion(space)))
     }
 
     /// Returns free pages to the file system at once, until it has space for a start and a few deletions.
@@ -103,17 +114,11 @@ impl Tables {
         DiskSpace::of(&*self.disk, self.path.parent().unwrap_or(&self.path))
     }
 
-    fn deletion_allowance(&self, space: DiskSpace, rows: &[NewRow]) -> Result<u64, Fault> {
-        let allowance = self.allowance_on(space, rows);
-        if allowance >= OWN_PAGES_COUNT_BELOW_BYTES {
-            return Ok(allowance);
-        }
-        let own_blocks = {
-            let writer = self.writer.lock();
-            if writer.is_durable { blocks_before_hole(&writer.engine.file)? } else { 0 }
-        };
-        let own = DiskSpace { free_bytes: own_blocks * BLOCK_BYTES as u64, ..space };
-        Ok(allowance.max(self.allowance_on(own, rows)))
+    /// Returns `space` as if the free pages that redb chooses next were all that is free.
+    fn own_space(&self, space: DiskSpace) -> Result<DiskSpace, Fault> {
+        let writer = self.writer.lock();
+        let blocks = if writer.is_durable { blocks_before_hole(&writer.engine.file)? } else { 0 };
+        Ok(DiskSpace { free_bytes: blocks * BLOCK_BYTES as u64, ..space })
     }
 
     fn allowance_on(&self, space: DiskSpace, rows: &[NewRow]) -> u64 {

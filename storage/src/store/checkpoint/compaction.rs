@@ -160,8 +160,7 @@ impl Checkpointer {
         let Some(compaction) = &mut self.compaction else {
             return Ok(());
         };
-        // The pages that earlier deletions have replaced may suffice, once they are free.
-        if self.space_steps > 0 || !tables.lacks_room_for_deletion()? {
+        if tables.own_pages_suffice(self.space_steps > 0)? {
             return Ok(());
         }
         let is_contested = tables.space().is_some_and(|space| space.free_bytes < CONTESTED_BELOW_BYTES);
