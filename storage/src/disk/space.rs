@@ -14,7 +14,7 @@
 //! | rewrite reserve | 10%, at most 256 MiB | A rewrite is abandoned. |
 //! | reserve | 1/16, at most 32 MiB | Puts are refused, and an index file is abandoned. |
 //! | last reserve | a quarter of the reserve | No spare segment is made, and no snapshot is received. |
-//! | start reserve | 256 KiB | A compaction waits, and the index file is deleted. |
+//! | start reserve | 256 KiB | A compaction uses free pages, or deletes the index file and waits. |
 
 use std::io;
 use std::path::Path;

@@ -303,6 +303,7 @@ fn compact_beside_holes(seed: u64) -> bool {
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow: run cargo test-all")]
 fn a_compaction_without_free_space_writes_into_no_hole() {
+    // Every seed must run, because a write into a hole panics. Only some compactions can finish.
     assert!((0..12).filter(|seed| compact_beside_holes(*seed)).count() > 0);
 }
 

@@ -80,7 +80,8 @@ impl Tables {
         };
         let own = self.own_space(space)?;
         let fits_deletion = |space| self.allowance_on(space, &[]) >= DELETION_BYTES;
-        // Deletions that fit the file system keep `is_freeing` true, and would shrink to one row per commit.
+        // Wait for the replaced pages only while the file system has no room for a row. Otherwise the
+        // deletions would go on, keep `is_freeing` true, and shrink to one row per commit.
         Ok(fits_deletion(own) || (is_freeing && own.free_bytes > 0 && !fits_deletion(space)))
     }
 

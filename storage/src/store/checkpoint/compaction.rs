@@ -154,8 +154,8 @@ impl Checkpointer {
         Ok(dead)
     }
 
-    /// Turns free pages into the disk space that the compaction lacks, unless another program takes that
-    /// space. Those pages keep the member running on a full volume.
+    /// Turns free pages into the disk space that the compaction lacks, unless the compaction can write into
+    /// them, or another program takes that space. Those pages keep the member running on a full volume.
     pub(super) fn make_room_for_compaction(&mut self, tables: &Tables) -> Result<(), Fault> {
         let Some(compaction) = &mut self.compaction else {
             return Ok(());
